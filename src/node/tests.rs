@@ -522,8 +522,8 @@ fn an_append_in_flight_below_a_snapshot_is_not_applied_after_it() {
 #[test]
 fn snapshot_is_not_sent_to_a_node_that_it_does_not_list() {
     let mut node = leader();
-    assert!(!node.core.state.transfers.begin(&mut node.core.cx, id(3)));
-    assert_eq!(node.core.state.transfers.receivers().count(), 0);
+    assert!(!node.core.state.transfers.try_send_snapshot(&mut node.core.cx, id(3)));
+    assert_eq!(node.core.state.transfers.outgoing_snapshot_indexes().count(), 0);
 }
 
 #[test]

@@ -482,7 +482,11 @@ fn the_time_of_queries_survives_a_restart_and_a_command_in_flight() {
     cluster.start(follower, Text::default()).unwrap();
     cluster.pass(100 * SECOND);
     let time = |cluster: &Cluster<Text>| {
-        cluster.nodes[&follower].core.state.time_keeper.estimate(&cluster.nodes[&follower].core.cx)
+        cluster.nodes[&follower]
+            .core
+            .state
+            .time_keeper
+            .estimate_cluster_time(&cluster.nodes[&follower].core.cx)
     };
     let before = time(&cluster);
     assert!(before.elapsed() > 200 * SECOND, "{before:?}");

@@ -51,7 +51,7 @@ impl Core<'_> {
         MachineStatus {
             rules: supported_rules,
             in_force: active_rules,
-            waits_for: self.state.binary_versions.members_without_next_rules(&self.cx),
+            waits_for: self.state.binary_versions.members_blocking_upgrade(&self.cx),
             difference: first_divergence,
             applied: self.cx.applied,
             snapshot: snapshot_index,
@@ -69,7 +69,7 @@ impl Core<'_> {
             .refusal()
             .cloned()
             .or_else(|| self.state.other_clusters.split_brain_refusal(&self.cx))
-            .or_else(|| self.state.binary_versions.other_machine_refusal(&self.cx));
+            .or_else(|| self.state.binary_versions.mismatch_refusal(&self.cx));
         let formation_state = self.cx.formation.standing().clone();
         Status {
             node: self.cx.config.id,

@@ -214,12 +214,13 @@ impl<S: StateMachine> Node<S> {
     /// Returns the number of bytes received so far of an incoming snapshot.
     #[must_use]
     pub fn snapshot_bytes_received(&self) -> u64 {
-        self.core.state.transfers.bytes_received()
+        self.core.state.transfers.received_bytes()
     }
 
     /// Iterates over the encoded states of the snapshots in memory: the latest snapshot, and those being saved or sent.
     pub(crate) fn snapshot_states(&self) -> impl Iterator<Item = &Bytes> {
-        let latest_and_saving = self.core.cx.snapshot.iter().chain(self.core.state.snapshots.saving());
+        let latest_and_saving =
+            self.core.cx.snapshot.iter().chain(self.core.state.snapshots.pending_snapshot());
         latest_and_saving.map(|snapshot| &snapshot.state).chain(self.core.state.transfers.outgoing_states())
     }
 }

@@ -35,7 +35,7 @@ impl<S> Node<S> {
     #[must_use]
     pub fn image(&self) -> Option<Image> {
         let core = &self.core;
-        let is_drained = core.cx.outputs.is_empty() && !core.cx.jobs.has_waiting();
+        let is_drained = core.cx.outputs.is_empty() && !core.cx.jobs.has_waiting_job();
         if !is_drained || core.halted.is_some() {
             return None;
         }

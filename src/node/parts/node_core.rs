@@ -124,7 +124,7 @@ impl Core<'_> {
             match incoming {
                 Incoming::Request { id, .. } => self.cx.reject_request(id, Rejection::Halted),
                 // The reason of the halt may still have to become durable.
-                Incoming::Local(LocalInput::Store(result)) => self.continue_final_write(&result),
+                Incoming::Local(LocalInput::Store(result)) => self.handle_store_result_after_halt(&result),
                 Incoming::Message { .. } | Incoming::Local(_) | Incoming::JobDone(_) => {}
             }
             return;
@@ -163,8 +163,7 @@ impl Core<'_> {
         self.reject_overdue_read_only_calls();
         self.send_disk_queries();
         self.review_leadership();
-        // This halts the node if a later generation of the cluster has superseded it.
-        self.review_sightings();
+        self.halt_if_superseded();
         if self.halted.is_some() {
             return;
         }
@@ -178,7 +177,7 @@ impl Core<'_> {
                 [self.state.lineages.problem(&self.cx), self.state.member_tracker.problem(&self.cx)];
             self.state.diagnosis.review(&mut self.cx, readiness, other_problems.into_iter().flatten());
         }
-        self.consider_snapshot();
+        self.begin_snapshot_if_due();
         self.state.repair.advance(&mut self.cx, self.state.replica_host.replicas.as_deref());
         self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.member_tracker);
     }

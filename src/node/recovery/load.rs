@@ -5,7 +5,7 @@ use crate::application::state_machine::stored::DatabaseHandle;
 use crate::application::state_machine::{DatabaseError, StateMachine};
 use crate::base::id::LogIndex;
 use crate::node::executor::calls;
-use crate::node::snapshots::read_back::verified_snapshot;
+use crate::node::snapshots::read_back::verified_snapshot_job;
 use crate::node::upgrades::versions::check_log_versions;
 use crate::node::{Durable, StartError};
 use crate::raft::{Recovered, Snapshot};
@@ -72,7 +72,7 @@ fn import(
     database
         .assign_import_revision(last_position.index, cluster_state.version())
         .map_err(DatabaseError::from)?;
-    let encode_snapshot = verified_snapshot(&cluster_state, calls::freeze(machine));
+    let encode_snapshot = verified_snapshot_job(&cluster_state, calls::freeze(machine));
     let state = encode_snapshot()?;
     Ok(Snapshot { at: last_position, state, ..snapshot })
 }

@@ -41,7 +41,7 @@ pub use self::durable::Durable;
 use self::replay::{adopt_copies, commands, replay};
 use super::context::Context;
 use super::executor::calls::{self, RestoreFailure};
-use super::snapshots::read_back::verified_snapshot;
+use super::snapshots::read_back::verified_snapshot_job;
 use super::upgrades::versions::check_log_versions;
 use super::{Event, StartError, StateMachineFailure, WriteBatch};
 use crate::application::access::Policy;
@@ -341,7 +341,7 @@ pub(super) fn complete(
     if let Some(database) = &database {
         database.sync().map_err(DatabaseError::from)?;
     }
-    let encode_snapshot = verified_snapshot(&cluster_state, calls::freeze(machine));
+    let encode_snapshot = verified_snapshot_job(&cluster_state, calls::freeze(machine));
     let state = encode_snapshot()?;
     let at = Position { index: resume_index, term: hard_state.term };
     let snapshot = Snapshot { at, membership: snapshot.membership, state };

@@ -59,7 +59,7 @@ impl Core<'_> {
         raft.postpone(entries);
         self.cx.handle_raft(raft::Input::Applied(self.cx.applied));
         self.state.reads.release_applied(&mut self.cx);
-        self.consider_snapshot();
+        self.begin_snapshot_if_due();
     }
 
     /// Applies one entry. Returns `None` for the empty entry of a new leader (Raft §8).
@@ -125,7 +125,7 @@ impl Core<'_> {
                 self.state.snapshots.retry_soon_if_full(self.cx.now);
                 // Count the command against the space that a full disk has left. A leader did that when it admitted the command.
                 if !self.cx.is_leader() {
-                    self.state.snapshots.charge(position.index, payload.len());
+                    self.state.snapshots.charge_command(position.index, payload.len());
                 }
             }
             Applied::Answered { is_new: false, .. } => self.cx.stats.repeated += 1,
@@ -310,7 +310,7 @@ impl Core<'_> {
                 self.publish_audit_hash();
                 self.report_audit_mismatch();
             }
-            None if state.snapshots.unreadable.is_none() => self.want_snapshot(),
+            None if state.snapshots.unreadable.is_none() => self.force_snapshot(),
             Some(_) | None => {}
         }
     }

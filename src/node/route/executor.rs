@@ -248,7 +248,7 @@ impl Core<'_> {
             TaskKind::Restore => {
                 // The executor has restored the snapshot itself, so no job has decoded it.
                 let decoded_snapshot = None;
-                self.restore_received(decoded_snapshot);
+                self.restore_received_snapshot(decoded_snapshot);
             }
         }
     }

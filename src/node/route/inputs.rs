@@ -51,7 +51,7 @@ impl Core<'_> {
             }
             StoreResult::SnapshotSaved => self.handle_snapshot_saved(),
             StoreResult::SnapshotFailed { reason } => {
-                if let Err(halt) = state.snapshots.handle_failed(cx, reason) {
+                if let Err(halt) = state.snapshots.handle_save_failed(cx, reason) {
                     self.halt(halt);
                 }
             }
@@ -68,7 +68,7 @@ impl Core<'_> {
                 let wants_snapshot = state.repair.handle_result(cx, upkeep_result);
                 let is_snapshot_in_progress = state.snapshots.task.is_some();
                 if wants_snapshot && !is_snapshot_in_progress {
-                    self.request_snapshot();
+                    self.force_snapshot_if_stale();
                 }
             }
             StoreResult::SpaceFreed => state.for_each_part(|part| part.handle_space_freed(cx)),

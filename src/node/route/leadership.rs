@@ -13,8 +13,13 @@ impl Core<'_> {
     pub(in crate::node) fn review_leadership(&mut self) {
         if self.state.leadership.is_review_due(&self.cx) {
             let fitness = self.measure_fitness();
-            let queued_commands = self.state.proposals.throttle.len();
-            self.state.leadership.review(&mut self.cx, &self.state.member_tracker, fitness, queued_commands);
+            let queued_command_count = self.state.proposals.throttle.len();
+            self.state.leadership.review(
+                &mut self.cx,
+                &self.state.member_tracker,
+                fitness,
+                queued_command_count,
+            );
             if self.accepts_only_deletions() {
                 self.report_command_limit();
             }

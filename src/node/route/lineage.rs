@@ -24,7 +24,7 @@ impl Core<'_> {
     }
 
     /// Readiness -> sightings -> the halt.
-    pub(in crate::node) fn review_sightings(&mut self) {
+    pub(in crate::node) fn halt_if_superseded(&mut self) {
         let Core { cx, state, .. } = self;
         if !state.sightings.is_review_due(cx) {
             return;
@@ -54,7 +54,7 @@ impl Core<'_> {
     }
 
     /// Store -> gate: continues with the writes that a node which has halted still waits for.
-    pub(in crate::node) fn continue_final_write(&mut self, result: &StoreResult) {
+    pub(in crate::node) fn handle_store_result_after_halt(&mut self, result: &StoreResult) {
         if !self.cx.gate.awaits_final_batch() {
             return;
         }

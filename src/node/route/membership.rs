@@ -63,11 +63,11 @@ impl Core<'_> {
     }
 
     /// Formation -> raft: starts consensus when the membership of this node is durable, and halts a removed node.
-    pub(super) fn begin_membership(&mut self) {
+    pub(super) fn on_formation_state_durable(&mut self) {
         match self.cx.formation.standing() {
             FormationState::Formed(voters) => {
                 let voters = voters.clone();
-                self.begin_consensus(self.initial_snapshot(&voters));
+                self.start_raft_of_new_cluster(self.initial_snapshot(&voters));
                 self.cx.bootstrapped_at = Some(self.cx.now);
                 self.cx.emit_event(Event::Formed { voters: voters.voters().to_vec() });
             }
@@ -86,7 +86,7 @@ impl Core<'_> {
         self.state.join.update_links_and_announcements(&mut self.cx);
     }
 
-    fn begin_consensus(&mut self, snapshot: raft::Snapshot) {
+    fn start_raft_of_new_cluster(&mut self, snapshot: raft::Snapshot) {
         self.cx.applied = snapshot.at.index;
         self.cx.snapshot = Some(snapshot.clone());
         let hard_state = gate::first_state_of_new_cluster(snapshot.clone())
@@ -133,9 +133,9 @@ impl Core<'_> {
             JoinStep::Suspend => return state.join.send_challenge(cx, from, token),
             JoinStep::AddLearner(change) => cx.handle_raft(raft::Input::Change { id: None, change }),
             JoinStep::SendSnapshot => {
-                let has_begun = state.transfers.begin_first_transfer(cx, from);
+                let has_begun = state.transfers.try_send_first_snapshot(cx, from);
                 if !has_begun {
-                    self.want_snapshot();
+                    self.force_snapshot();
                 }
             }
             JoinStep::HandOver => state.member_tracker.hand_over_or_step_down(cx),

@@ -41,7 +41,7 @@ use crate::{formation, swim};
 impl Core<'_> {
     /// Processes everything that needs no further input.
     pub(super) fn route(&mut self) {
-        self.install_restored();
+        self.install_restored_snapshot();
         let is_executor_behind = self.state.executor.is_behind(&self.cx);
         let is_leaving = self.state.leaving.rejects_commands();
         let timers_in_flight = self.state.lease_timer.timers_in_flight(&self.cx);
@@ -75,7 +75,7 @@ impl Core<'_> {
         self.finish_incoming_snapshot();
         self.state.readiness.on_applied(&self.cx);
         self.state.snapshots.free_garbage(&mut self.cx);
-        self.consider_measurement();
+        self.measure_space_if_due();
         self.flush();
     }
 
@@ -153,9 +153,9 @@ impl Core<'_> {
                 cx.send_when_durable(to, PeerMessage::Raft(message), after);
             }
             raft::Output::SendSnapshot { to } => {
-                let has_begun = state.transfers.begin(cx, to);
+                let has_begun = state.transfers.try_send_snapshot(cx, to);
                 if !has_begun {
-                    self.want_snapshot();
+                    self.force_snapshot();
                 }
             }
             raft::Output::Commit(entries) => self.apply_committed(entries),
@@ -216,7 +216,7 @@ impl Core<'_> {
             self.state.replica_host.reclaim_deleted_space(&mut self.cx, &self.state.snapshots);
         if may_need_snapshot {
             self.state.snapshots.is_wanted |= self.state.replica_host.waits_for_snapshot();
-            self.consider_snapshot();
+            self.begin_snapshot_if_due();
         }
         self.state.replica_host.drain(&mut self.cx, &self.state.controller_host)
     }
@@ -321,8 +321,7 @@ impl Core<'_> {
             }
             return;
         }
-        let may_run_other_state_machine =
-            state.binary_versions.must_drop_as_other_machine(cx, from, &message);
+        let may_run_other_state_machine = state.binary_versions.must_drop_as_mismatched(cx, from, &message);
         if may_run_other_state_machine {
             return;
         }
@@ -491,15 +490,17 @@ impl Core<'_> {
             self.cx.emit_message(outbound);
         }
         if released.has_snapshot {
-            self.state.snapshots.handle_recorded(&self.cx, self.state.replica_host.is_full_for_records());
+            self.state
+                .snapshots
+                .handle_snapshot_durable(&self.cx, self.state.replica_host.is_full_for_records());
         }
         if released.has_formation_state {
             self.cx.formation.handle(self.cx.now, formation::Input::Recorded);
-            self.begin_membership();
+            self.on_formation_state_durable();
         }
         if released.has_snapshot {
-            // This follows `begin_membership`, which installs the first snapshot of a new cluster.
-            self.state.state_transfer.record_checkpoint(&self.cx);
+            // This follows `on_formation_state_durable`, which installs the first snapshot of a new cluster.
+            self.state.state_transfer.record_durable_snapshot(&self.cx);
         }
     }
 
@@ -513,7 +514,7 @@ impl Core<'_> {
         replicas.written(marks);
         if bytes > 0 {
             self.cx.bytes_since_snapshot = self.cx.bytes_since_snapshot.saturating_add(bytes);
-            self.consider_snapshot();
+            self.begin_snapshot_if_due();
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::raft;
 
 impl Core<'_> {
     /// Replicas -> space: begins a measurement that is due, unless the store has another task or is full.
-    pub(super) fn consider_measurement(&mut self) {
+    pub(super) fn measure_space_if_due(&mut self) {
         let state = &mut self.state;
         if let Some(replicas) = &state.replica_host.replicas
             && !state.replica_host.is_full_for_records()
@@ -47,7 +47,7 @@ impl Core<'_> {
             state.replica_host.handle_full(shortage.missing_bytes);
             state.snapshots.handle_full(cx, shortage.space_for_entries);
             state.leadership.schedule_review_now(cx);
-            self.consider_snapshot();
+            self.begin_snapshot_if_due();
         }
         self.report_disk();
     }
@@ -84,7 +84,7 @@ impl Core<'_> {
     }
 
     /// Appends a change of a replication factor. The reply follows when it is applied.
-    pub(super) fn change_factor(&mut self, id: RequestId, sender: &Sender, change: FactorChange) {
+    pub(super) fn change_replication_factor(&mut self, id: RequestId, sender: &Sender, change: FactorChange) {
         let Core { cx, state, .. } = self;
         if cx.leader() != Some(cx.config.id) {
             return cx.reject_request(id, cx.not_leader_rejection());

@@ -22,7 +22,7 @@ use crate::node::requests::authority::{Rank, check_sender};
 use crate::node::requests::full_disk;
 use crate::node::requests::proposals::has_nonempty_command;
 use crate::node::requests::replies::{Query, ReadRequest};
-use crate::node::upgrades::features::awaits_ring_size;
+use crate::node::upgrades::features::awaits_virtual_node_count;
 use crate::node::upgrades::features::check_level_raise;
 use crate::node::{CallId, Caller, Event, Rejection, Reply};
 use crate::raft::{Role, SoftState};
@@ -76,7 +76,9 @@ impl Core<'_> {
             }
             RemoteRequest::Query(bytes) => self.queue_linearizable_read(id, query_request(sender, bytes)),
             RemoteRequest::QueryStale(bytes) => self.queue_local_read(id, query_request(sender, bytes)),
-            RemoteRequest::Metadata if awaits_ring_size(cx) => self.cx.reject_request(id, Rejection::Busy),
+            RemoteRequest::Metadata if awaits_virtual_node_count(cx) => {
+                self.cx.reject_request(id, Rejection::Busy)
+            }
             RemoteRequest::Metadata => self.queue_linearizable_read(id, ReadRequest::Metadata),
             RemoteRequest::FollowMetadata { after } => self.watch_metadata(id, after),
             RemoteRequest::Explain { node } => state.controller_host.explain(cx, id, node),
@@ -128,7 +130,7 @@ impl Core<'_> {
             // All requests below need a cluster.
             _ if self.cx.raft.is_none() => self.cx.rejection_reply(Rejection::NotFormed),
             NodeRequest::Snapshot => {
-                self.request_snapshot();
+                self.force_snapshot_if_stale();
                 self.health_reply()
             }
             NodeRequest::AwaitApplied(index) => return self.await_index(id, index),
@@ -137,7 +139,7 @@ impl Core<'_> {
             NodeRequest::EndSessions(termination) => return self.end_sessions(id, termination),
             NodeRequest::VirtualNodes => return self.queue_linearizable_read(id, ReadRequest::VirtualNodes),
             NodeRequest::Moves => self.state.controller_host.list_moves(&mut self.cx),
-            NodeRequest::SetFactor(change) => return self.change_factor(id, sender, change),
+            NodeRequest::SetFactor(change) => return self.change_replication_factor(id, sender, change),
             NodeRequest::Access(query) => return self.handle_access_query(id, sender, query),
             NodeRequest::Export(_, ExportRequest::Begin { .. })
                 if self.state.verdict.is_outvoted_and_replaceable(&self.cx) =>
@@ -214,7 +216,7 @@ impl Core<'_> {
     fn admit_proposal(&mut self, proposal: &Proposal) -> Result<(), Rejection> {
         let limits = self.cx.config.limits;
         let Some(soft_state) = self.cx.soft_state() else { return Err(Rejection::NotFormed) };
-        if proposal.command().is_some_and(Bytes::is_empty) && !self.is_renewal(proposal) {
+        if proposal.command().is_some_and(Bytes::is_empty) && !self.is_session_renewal(proposal) {
             return Err(Rejection::Empty);
         }
         let length = proposal.length();
@@ -268,7 +270,7 @@ impl Core<'_> {
     /// Queues a proposal on a full disk, unless its command grows the state or is too long for the remaining space.
     ///
     /// The proposal is admitted once more, because the node may have lost its leadership while it waited for the state machine.
-    pub(super) fn admit_unless_growing(&mut self, id: RequestId, submitted: Submitted) {
+    pub(super) fn queue_unless_growing(&mut self, id: RequestId, submitted: Submitted) {
         let proposal = &submitted.proposal;
         let store_bytes_max = self.state.snapshots.command_limit();
         let cluster_bytes_max = self.cx.command_limit();
@@ -283,7 +285,7 @@ impl Core<'_> {
         } else if let Err(rejection) = admission {
             rejection
         } else {
-            self.state.snapshots.charge(self.cx.last_index().next(), proposal.length());
+            self.state.snapshots.charge_command(self.cx.last_index().next(), proposal.length());
             return self.state.proposals.push(&self.cx, id, submitted);
         };
         let reply = self.cx.rejection_reply(rejection);
@@ -297,7 +299,7 @@ impl Core<'_> {
     }
 
     /// Checks whether an empty command may renew its session. A follower leaves the check of the feature level to the leader.
-    fn is_renewal(&self, proposal: &Proposal) -> bool {
+    fn is_session_renewal(&self, proposal: &Proposal) -> bool {
         let may_have_leases = self.cx.metadata().feature_level() >= LEASES || !self.cx.is_leader();
         let is_in_session = matches!(proposal, Proposal::Once { .. });
         may_have_leases && is_in_session

@@ -12,14 +12,14 @@ use crate::node::executor::TaskKind;
 use crate::node::executor::calls::RestoreFailure;
 use crate::node::parts::node_core::Core;
 use crate::node::snapshots::SnapshotTask;
-use crate::node::snapshots::jobs::{self, Restored};
+use crate::node::snapshots::jobs::{self, DecodedSnapshot};
 use crate::node::snapshots::transfer::{oversized_snapshot, send_transfer_done};
 use crate::node::{Event, Halt, NotReady, SnapshotMessage, StartError, StateMachineFailure};
 use crate::raft::{self, HardState, Membership, Position, Recovered, Refusal, Snapshot};
 
 impl Core<'_> {
     /// Begins a snapshot if one is due. An executor begins the snapshot itself, as one of its tasks.
-    pub(in crate::node) fn consider_snapshot(&mut self) {
+    pub(in crate::node) fn begin_snapshot_if_due(&mut self) {
         if !self.cx.driver.runs_executor && self.is_snapshot_due() {
             self.build_snapshot();
         }
@@ -34,18 +34,18 @@ impl Core<'_> {
     }
 
     /// Makes a snapshot due, however little has been applied since the last one.
-    pub(super) fn want_snapshot(&mut self) {
+    pub(super) fn force_snapshot(&mut self) {
         self.state.snapshots.is_wanted = true;
-        self.consider_snapshot();
+        self.begin_snapshot_if_due();
     }
 
     /// Builds a snapshot as soon as possible, unless the last one covers every entry that this node has applied.
-    pub(in crate::node) fn request_snapshot(&mut self) {
+    pub(in crate::node) fn force_snapshot_if_stale(&mut self) {
         let has_later_entries =
             self.cx.snapshot.as_ref().is_none_or(|snapshot| snapshot.at.index < self.cx.applied);
         if has_later_entries {
             self.state.snapshots.retry_unreadable();
-            self.want_snapshot();
+            self.force_snapshot();
         }
     }
 
@@ -57,7 +57,11 @@ impl Core<'_> {
             && !state.snapshots.is_refusing_snapshots(cx.now)
         {
             let limit = cx.config.limits.snapshot_state_bytes_max;
-            state.snapshots.refuse(cx.now, index, NotReady::SnapshotTooLarge { bytes, limit });
+            state.snapshots.start_refusing_snapshots(
+                cx.now,
+                index,
+                NotReady::SnapshotTooLarge { bytes, limit },
+            );
             cx.emit_event(Event::SnapshotTooLarge { bytes, limit });
         }
         state.transfers.handle_message(cx, &state.join, &state.snapshots, from, message);
@@ -73,11 +77,11 @@ impl Core<'_> {
         if self.cx.is_too_large_for_step(meta.length) {
             let decoder = self.inline_decoder();
             let rules = self.state.binary_versions.own.clone();
-            self.cx.jobs.begin_to_join(chunks, meta.checksum, decoder, rules);
+            self.cx.jobs.queue_assembly(chunks, meta.checksum, decoder, rules);
             return self.state.snapshots.request_job(&mut self.cx, SnapshotTask::Joining(from, meta));
         }
-        let encoded_state = jobs::join(chunks, meta.checksum);
-        self.state.snapshots.handle_joined(&mut self.cx, from, meta, encoded_state);
+        let encoded_state = jobs::assemble(chunks, meta.checksum);
+        self.state.snapshots.save_received(&mut self.cx, from, meta, encoded_state);
     }
 
     /// Returns the decoder of a state machine that runs inline. Returns `None` with an executor, or if the state machine panics.
@@ -99,13 +103,13 @@ impl Core<'_> {
                 } else {
                     self.state.audits.record_encoded_length(cx, encoded_state.len());
                 }
-                snapshots.save_own(cx, Snapshot { at, membership, state: encoded_state })
+                snapshots.save_built(cx, Snapshot { at, membership, state: encoded_state })
             }
             Some(SnapshotTask::Joining(from, meta)) => {
                 let verified_state = if encoded_state.is_empty() { None } else { Some(encoded_state) };
-                snapshots.handle_joined(cx, from, meta, verified_state)
+                snapshots.save_received(cx, from, meta, verified_state)
             }
-            Some(SnapshotTask::Freeing) => self.consider_snapshot(),
+            Some(SnapshotTask::Freeing) => self.begin_snapshot_if_due(),
             other_task @ (Some(
                 SnapshotTask::Saving(_)
                 | SnapshotTask::Repairing(_)
@@ -130,7 +134,7 @@ impl Core<'_> {
                 next_indexes.extend(
                     self.state
                         .transfers
-                        .receivers()
+                        .outgoing_snapshot_indexes()
                         .map(|(node, snapshot_index)| (node, snapshot_index.next())),
                 );
                 self.state.snapshots.compact_with(&mut self.cx, snapshot, &next_indexes);
@@ -138,15 +142,15 @@ impl Core<'_> {
             Some(SnapshotTask::Receiving(from, term, snapshot)) => {
                 self.state.snapshots.task = Some(SnapshotTask::Restoring(from, term, snapshot));
                 let snapshot_length = self.received_snapshot_length();
-                let mut decoded_snapshot = self.cx.jobs.take_restored();
+                let mut decoded_snapshot = self.cx.jobs.take_decoded_snapshot();
                 if !self.cx.driver.runs_executor && self.prepare_restore() {
-                    self.restore_received(decoded_snapshot.as_mut());
+                    self.restore_received_snapshot(decoded_snapshot.as_mut());
                 }
                 self.cx.discard(snapshot_length, decoded_snapshot);
             }
             Some(SnapshotTask::Repairing(at)) => {
                 self.cx.emit_event(Event::SnapshotRepaired { at });
-                self.consider_snapshot();
+                self.begin_snapshot_if_due();
             }
             other_task @ (Some(
                 SnapshotTask::Building(..)
@@ -161,7 +165,7 @@ impl Core<'_> {
     }
 
     fn received_snapshot_length(&self) -> usize {
-        self.state.snapshots.saving().map_or(0, |snapshot| snapshot.state.len())
+        self.state.snapshots.pending_snapshot().map_or(0, |snapshot| snapshot.state.len())
     }
 
     /// Returns the leader that a received snapshot counts as coming from, and its term.
@@ -177,7 +181,7 @@ impl Core<'_> {
     }
 
     /// Checks that Raft would install a snapshot of this leader.
-    fn admit_received(&self, from: NodeId, term: Term, snapshot: &Snapshot) -> Result<(), Refusal> {
+    fn check_raft_accepts(&self, from: NodeId, term: Term, snapshot: &Snapshot) -> Result<(), Refusal> {
         let Some(raft) = &self.cx.raft else { return Ok(()) };
         raft.admit_snapshot(from, term, snapshot.at, &snapshot.membership)
     }
@@ -191,13 +195,13 @@ impl Core<'_> {
             return false;
         };
         let (from, term) = self.effective_sender(*from, *term);
-        let mut admission = self.admit_received(from, term, snapshot);
+        let mut admission = self.check_raft_accepts(from, term, snapshot);
         let snapshot = snapshot.clone();
         if admission == Err(Refusal::SnapshotBehind) && self.cx.needs_snapshot_at(snapshot.at.index) {
             // The log has the entries of the snapshot, but the database lacks their state, so the node restores it anyway.
             let raft = self.cx.raft.as_mut().expect("Raft has refused the snapshot");
             raft.commit_snapshot(snapshot.at);
-            if !self.has_durable_entry(snapshot.at) {
+            if !self.is_committed_and_durable(snapshot.at) {
                 return false;
             }
             admission = Ok(());
@@ -217,7 +221,7 @@ impl Core<'_> {
     }
 
     /// Returns whether the log has this entry, committed and durable.
-    fn has_durable_entry(&self, position: Position) -> bool {
+    fn is_committed_and_durable(&self, position: Position) -> bool {
         self.cx.raft.as_ref().is_some_and(|raft| raft.applicable_index() >= position.index)
     }
 
@@ -229,7 +233,7 @@ impl Core<'_> {
     }
 
     /// Replaces the state by that of the leader's snapshot, which a job may have decoded already.
-    pub(super) fn restore_received(&mut self, decoded_snapshot: Option<&mut Restored>) {
+    pub(super) fn restore_received_snapshot(&mut self, decoded_snapshot: Option<&mut DecodedSnapshot>) {
         let Some(SnapshotTask::Restoring(from, term, snapshot)) = self.state.snapshots.task.take() else {
             return;
         };
@@ -242,11 +246,15 @@ impl Core<'_> {
                 let is_outdated = self.halt_if_outdated();
                 if !is_outdated && self.halted.is_none() {
                     self.state.snapshots.task = Some(SnapshotTask::Installing(from, term, snapshot));
-                    return self.install_restored();
+                    return self.install_restored_snapshot();
                 }
             }
             Err(RestoreFailure::Error(error)) => {
-                self.state.snapshots.refuse(self.cx.now, snapshot.at.index, NotReady::SnapshotUnreadable);
+                self.state.snapshots.start_refusing_snapshots(
+                    self.cx.now,
+                    snapshot.at.index,
+                    NotReady::SnapshotUnreadable,
+                );
                 self.cx.emit_event(Event::SnapshotUnreadable { reason: error.to_string() });
             }
             Err(RestoreFailure::Panic(panic)) => {
@@ -259,7 +267,7 @@ impl Core<'_> {
     fn replace_state(
         &mut self,
         snapshot: &Snapshot,
-        decoded_snapshot: Option<&mut Restored>,
+        decoded_snapshot: Option<&mut DecodedSnapshot>,
     ) -> Result<(), RestoreFailure> {
         // If a job has decoded the snapshot and the state machine accepts the decoded state, a swap replaces the restore.
         if let Some((cluster_state, decoded_state)) = decoded_snapshot
@@ -285,9 +293,9 @@ impl Core<'_> {
     /// Replaces the log by the snapshot whose state is restored, unless the node has lost its leader meanwhile.
     ///
     /// On a node that joins a cluster, consensus starts when the batch that refers to the snapshot is durable.
-    pub(super) fn install_restored(&mut self) {
+    pub(super) fn install_restored_snapshot(&mut self) {
         let Some(SnapshotTask::Installing(from, term, snapshot)) = &self.state.snapshots.task else { return };
-        if self.has_durable_entry(snapshot.at) {
+        if self.is_committed_and_durable(snapshot.at) {
             // This node may have acknowledged later entries, so it keeps them.
             let from = *from;
             let term = *term;
@@ -299,7 +307,7 @@ impl Core<'_> {
             return self.state.reads.release_applied(&mut self.cx);
         }
         let (from, term) = self.effective_sender(*from, *term);
-        if self.admit_received(from, term, snapshot).is_err() {
+        if self.check_raft_accepts(from, term, snapshot).is_err() {
             return;
         }
         let snapshot = snapshot.clone();

@@ -32,7 +32,7 @@ impl Core<'_> {
     pub(in crate::node) fn check_database(&mut self, is_only_voter: bool) -> Result<(), StartError> {
         let Some(database) = self.cx.jobs.database.clone() else { return Ok(()) };
         self.cx.lacks_state = true;
-        self.state.state_transfer.record_checkpoint(&self.cx);
+        self.state.state_transfer.record_durable_snapshot(&self.cx);
         let maintenance = self.state.state_transfer.begin_round(&mut self.cx);
         let round = database.maintain(maintenance).map_err(DatabaseError::from)?;
         if is_only_voter && let Some(gap) = round.report.gap {
@@ -59,19 +59,20 @@ impl Core<'_> {
     /// Sends a member a snapshot at or after an index, or builds one for its next request.
     fn send_snapshot_at_or_after(&mut self, to: NodeId, index: LogIndex) {
         let Core { cx, state, .. } = self;
-        let is_receiving = state.transfers.receivers().any(|(node, _)| node == to);
+        let is_receiving = state.transfers.outgoing_snapshot_indexes().any(|(node, _)| node == to);
         if !cx.is_leader() || !cx.is_member(to) || is_receiving {
             return;
         }
         if cx.applied < index {
             // The member's database is ahead of this leader's applied index, so no snapshot can cover it yet.
-            return state.state_transfer.commit_up_to_copy(cx, index);
+            return state.state_transfer.commit_if_stalled(cx, index);
         }
         let is_snapshot_recent_enough =
             cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at.index >= index);
-        let has_begun = if is_snapshot_recent_enough { state.transfers.begin(cx, to) } else { false };
+        let has_begun =
+            if is_snapshot_recent_enough { state.transfers.try_send_snapshot(cx, to) } else { false };
         if !has_begun {
-            self.want_snapshot();
+            self.force_snapshot();
         }
     }
 
@@ -92,7 +93,7 @@ impl Core<'_> {
     pub(super) fn handle_database_maintained(&mut self, round: Option<&Round>) {
         // The obstacle to leading and the limit of commands are part of this node's fitness, and the round may change both.
         let obstacle_before = self.obstacle();
-        let limit_before = self.cx.database.resources.command_limit;
+        let command_limit_before = self.cx.database.resources.command_limit;
         if let Some(Round { resources, .. }) = round {
             self.cx.database.end_round(self.cx.now, *resources);
             if let Some(reader) = resources.dropped {
@@ -101,19 +102,21 @@ impl Core<'_> {
         }
         let report = round.map(|round| round.report.clone()).unwrap_or_default();
         // The report may be about the snapshot before the one that is being restored.
-        let valid_round = if self.is_replacing_state() { None } else { round };
-        let has_regained_state = self.state.state_transfer.end_round(&mut self.cx, valid_round);
+        let current_round = if self.is_replacing_state() { None } else { round };
+        let has_regained_state = self.state.state_transfer.end_round(&mut self.cx, current_round);
         if has_regained_state {
             let database_deadline = report.deadline.map(ClusterTime::at_or_after);
             self.cx.state_machine_deadline =
                 [self.cx.state_machine_deadline, database_deadline].into_iter().flatten().min();
             self.state.audits.record_row_bytes(&self.cx, report.size);
         }
-        if self.obstacle() != obstacle_before || self.cx.database.resources.command_limit != limit_before {
+        if self.obstacle() != obstacle_before
+            || self.cx.database.resources.command_limit != command_limit_before
+        {
             self.state.leadership.schedule_review_now(&self.cx);
         }
         if report.wants_snapshot && self.state.snapshots.task.is_none() {
-            self.want_snapshot();
+            self.force_snapshot();
         }
     }
 }

@@ -160,11 +160,11 @@ fn snapshot_that_waits_behind_an_unreadable_one_is_dropped() {
     for part in parts {
         told_by_2(&mut node, part);
     }
-    assert_eq!(node.core.state.transfers.bytes_received(), to_u64(next.state.len()));
+    assert_eq!(node.core.state.transfers.received_bytes(), to_u64(next.state.len()));
     node.handle(node.core.cx.now, Input::SnapshotSaved);
     settle(&mut node);
     assert_eq!(node.core.state.snapshots.refusal(), Some(NotReady::SnapshotUnreadable));
-    assert_eq!((node.core.cx.applied, node.core.state.transfers.bytes_received()), (BIRTH.index, 0));
+    assert_eq!((node.core.cx.applied, node.core.state.transfers.received_bytes()), (BIRTH.index, 0));
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn halted_node_builds_no_snapshot_and_reports_no_new_leader() {
     catch_up(&mut node);
     node.core_mut().halt(Halt::DatabaseFailed { reason: "broken".to_owned() });
     settle(&mut node);
-    node.core_mut().want_snapshot();
+    node.core_mut().force_snapshot();
     assert!(node.core.state.snapshots.task.is_none());
 
     let before = node.core.cx.soft_state();

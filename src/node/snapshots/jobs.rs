@@ -25,7 +25,7 @@ const HASHED_BYTES_PER_UNIT: usize = 500;
 const DECODED_BYTES_PER_UNIT: usize = 20;
 
 /// The state of the cluster, and that of the state machine.
-pub(in crate::node) type Restored = (ClusterState, Decoded);
+pub(in crate::node) type DecodedSnapshot = (ClusterState, Decoded);
 
 /// The job that waits for the driver, and the by-products of earlier ones. They are not serialized with the node's state.
 #[derive(Default)]
@@ -39,11 +39,11 @@ pub(in crate::node) struct Jobs {
     /// The data of the [exports](crate::node::backup::exports) in progress.
     pub(in crate::node) exports: SortedMap<u64, Arc<Mutex<Export>>>,
     /// Checksum of the snapshot in progress.
-    next_checksum: Arc<OnceLock<u64>>,
+    pending_checksum: Arc<OnceLock<u64>>,
     /// Checksum of the latest snapshot.
     checksum: Option<u64>,
     /// The state that the last job has decoded.
-    restored: Arc<Mutex<Option<Restored>>>,
+    decoded_snapshot: Arc<Mutex<Option<DecodedSnapshot>>>,
     /// The reason why the last job could not build its snapshot.
     failure: Arc<OnceLock<String>>,
     /// Values that the next job drops.
@@ -51,11 +51,11 @@ pub(in crate::node) struct Jobs {
 }
 
 impl Jobs {
-    pub(in crate::node) fn has_waiting(&self) -> bool {
+    pub(in crate::node) fn has_waiting_job(&self) -> bool {
         self.waiting_snapshot_job.is_some() || !self.background.is_empty()
     }
 
-    pub(in crate::node) fn begin(&mut self, work: impl FnOnce() -> Bytes + Send + 'static) {
+    pub(in crate::node) fn queue_snapshot_job(&mut self, work: impl FnOnce() -> Bytes + Send + 'static) {
         let garbage = core::mem::take(&mut self.garbage);
         self.waiting_snapshot_job = Some(Frozen::new(move || {
             drop(garbage);
@@ -65,16 +65,16 @@ impl Jobs {
 
     /// Begins a job that encodes a state. It returns no bytes if the state cannot be read back, or its database
     /// cannot be synced.
-    pub(in crate::node) fn begin_to_build(
+    pub(in crate::node) fn queue_build(
         &mut self,
         encode: impl FnOnce() -> Result<Bytes, RestoreError> + Send + 'static,
     ) {
-        self.next_checksum = Default::default();
+        self.pending_checksum = Default::default();
         self.failure = Default::default();
-        let checksum = Arc::clone(&self.next_checksum);
+        let checksum = Arc::clone(&self.pending_checksum);
         let failure = Arc::clone(&self.failure);
         let database = self.database.clone();
-        self.begin(move || {
+        self.queue_snapshot_job(move || {
             let sync_and_encode = || {
                 if let Some(database) = &database {
                     database.sync().map_err(|error| RestoreError(error.message))?;
@@ -96,25 +96,25 @@ impl Jobs {
     }
 
     /// Begins a job that joins and decodes a state. It returns no bytes if the checksum is wrong.
-    pub(in crate::node) fn begin_to_join(
+    pub(in crate::node) fn queue_assembly(
         &mut self,
-        parts: Vec<Bytes>,
+        chunks: Vec<Bytes>,
         checksum: u64,
         decoder: Option<Decoder>,
         rules: Rules,
     ) {
-        self.restored = Arc::default();
-        let restored = Arc::clone(&self.restored);
-        self.begin(move || {
-            let Some(state) = join(parts, checksum) else { return Bytes::new() };
+        self.decoded_snapshot = Arc::default();
+        let decoded_snapshot = Arc::clone(&self.decoded_snapshot);
+        self.queue_snapshot_job(move || {
+            let Some(state) = assemble(chunks, checksum) else { return Bytes::new() };
             let decoded = decoder.and_then(|decoder| decode(&state, decoder, &rules));
-            *lock(&restored) = decoded;
+            *lock(&decoded_snapshot) = decoded;
             state
         });
     }
 
-    pub(in crate::node) fn take_restored(&mut self) -> Option<Restored> {
-        lock(&self.restored).take()
+    pub(in crate::node) fn take_decoded_snapshot(&mut self) -> Option<DecodedSnapshot> {
+        lock(&self.decoded_snapshot).take()
     }
 
     pub(in crate::node) fn discard(&mut self, value: impl Send + 'static) {
@@ -122,13 +122,13 @@ impl Jobs {
     }
 
     /// Records the checksum of a snapshot that was received.
-    pub(in crate::node) fn expect_checksum(&mut self, checksum: u64) {
-        self.next_checksum = Arc::new(checksum.into());
+    pub(in crate::node) fn set_pending_checksum(&mut self, checksum: u64) {
+        self.pending_checksum = Arc::new(checksum.into());
     }
 
     /// Records that the snapshot in progress is the latest one now.
-    pub(in crate::node) fn promote_next_checksum(&mut self) {
-        self.checksum = core::mem::take(&mut self.next_checksum).get().copied();
+    pub(in crate::node) fn promote_pending_checksum(&mut self) {
+        self.checksum = core::mem::take(&mut self.pending_checksum).get().copied();
     }
 
     /// Returns the checksum of the latest snapshot, which has this state.
@@ -141,16 +141,16 @@ impl Jobs {
 }
 
 /// Concatenates the parts of a state. Returns `None` unless the result has this checksum. Each part is freed as soon as it is copied.
-pub(in crate::node) fn join(parts: Vec<Bytes>, checksum: u64) -> Option<Bytes> {
-    let mut state_buffer = BytesMut::with_capacity(parts.iter().map(Bytes::len).sum());
-    for part in parts {
-        state_buffer.extend_from_slice(&part);
+pub(in crate::node) fn assemble(chunks: Vec<Bytes>, checksum: u64) -> Option<Bytes> {
+    let mut state_buffer = BytesMut::with_capacity(chunks.iter().map(Bytes::len).sum());
+    for chunk in chunks {
+        state_buffer.extend_from_slice(&chunk);
     }
     (xxh3_64(&state_buffer) == checksum).then(|| state_buffer.freeze())
 }
 
 /// Decodes a snapshot. If that fails, the node tries it again, and reports the reason.
-fn decode(snapshot: &[u8], decoder: Decoder, rules: &Rules) -> Option<Restored> {
+fn decode(snapshot: &[u8], decoder: Decoder, rules: &Rules) -> Option<DecodedSnapshot> {
     let rules_in_force = ClusterState::rules_in(snapshot).ok()?;
     if rules_in_force.is_some_and(|in_force| rules.check(&in_force).is_err()) {
         return None;

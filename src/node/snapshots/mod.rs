@@ -47,7 +47,7 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::fr
 /// Delay after a snapshot of a leader that could not be used.
 const REFUSAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 /// While the database is full, a snapshot is due when the log has grown by the disk's reserve divided by this.
-const RESERVE_DIVISOR: u64 = 16;
+const SNAPSHOTS_PER_RESERVE: u64 = 16;
 /// Space that a command is assumed to take in the log besides its own length, in bytes.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
 
@@ -120,10 +120,10 @@ struct RefusedSnapshot {
 /// All nodes apply the same entries. With the same first limit, they would also build all snapshots at the same time,
 /// and every write would wait for busy disks and processors. With different ones, a majority is free to go on. The
 /// reversed bits of consecutive IDs are spread evenly.
-fn staggered_first_limit(limit: u64, node: NodeId) -> u64 {
+fn staggered_threshold(threshold: u64, node: NodeId) -> u64 {
     // reduction = limit * fraction, where fraction = reversed ID / 2^64 is in [0, 1).
-    let reduction = (u128::from(limit) * u128::from(node.value().reverse_bits())) >> u64::BITS;
-    limit - u64::try_from(reduction).expect("the reduction is at most the limit")
+    let reduction = (u128::from(threshold) * u128::from(node.value().reverse_bits())) >> u64::BITS;
+    threshold - u64::try_from(reduction).expect("the reduction is at most the limit")
 }
 
 impl Snapshots {
@@ -177,7 +177,7 @@ impl Snapshots {
     }
 
     /// Charges a command to the space budget, unless it was already in the log when the disk became full.
-    pub(super) fn charge(&mut self, index: LogIndex, length: usize) {
+    pub(super) fn charge_command(&mut self, index: LogIndex, length: usize) {
         if let Some(space_budget) = &mut self.space_budget
             && index > self.last_index_when_full
         {
@@ -191,7 +191,7 @@ impl Snapshots {
     }
 
     /// Returns the snapshot that is being saved.
-    pub(super) fn saving(&self) -> Option<&Snapshot> {
+    pub(super) fn pending_snapshot(&self) -> Option<&Snapshot> {
         match self.task.as_ref()? {
             SnapshotTask::Saving(snapshot)
             | SnapshotTask::Receiving(_, _, snapshot)
@@ -237,7 +237,7 @@ impl Snapshots {
     }
 
     /// Records that a snapshot of the leader could not be used, and accepts none for a while.
-    pub(super) fn refuse(&mut self, now: Instant, index: LogIndex, reason: NotReady) {
+    pub(super) fn start_refusing_snapshots(&mut self, now: Instant, index: LogIndex, reason: NotReady) {
         let previous_backoff =
             self.refused_snapshot.as_ref().map_or(Duration::ZERO, |refused| refused.backoff);
         let backoff = REFUSAL_BACKOFF.after(previous_backoff);
@@ -271,15 +271,16 @@ impl Snapshots {
         // Beside a full database, frequent snapshots let the log and the journal reuse their space.
         let database = cx.database.resources;
         let bytes_max = if database.is_full {
-            limits.snapshot_bytes.min(database.reserve / RESERVE_DIVISOR)
+            limits.snapshot_bytes.min(database.reserve / SNAPSHOTS_PER_RESERVE)
         } else {
             limits.snapshot_bytes
         };
         // A snapshot is only worth its cost when the log is much larger than the state.
         let log_bytes_max = bytes_max.max(state_bytes.saturating_mul(2));
         let is_first_snapshot = cx.stats.snapshots_built == 0;
-        let staggered =
-            |limit| if is_first_snapshot { staggered_first_limit(limit, cx.config.id) } else { limit };
+        let staggered = |threshold| {
+            if is_first_snapshot { staggered_threshold(threshold, cx.config.id) } else { threshold }
+        };
         let is_log_long = entries_since_snapshot >= staggered(limits.snapshot_entries).max(1)
             || cx.bytes_since_snapshot >= staggered(log_bytes_max);
         let is_due = is_log_long || self.is_wanted;
@@ -294,7 +295,7 @@ impl Snapshots {
         self.retry_at = None;
         let at = raft.applied_position();
         let membership = raft.membership().clone();
-        cx.jobs.begin_to_build(read_back::verified_snapshot(&cx.cluster_state, frozen_copy));
+        cx.jobs.queue_build(read_back::verified_snapshot_job(&cx.cluster_state, frozen_copy));
         cx.bytes_since_snapshot = 0;
         self.is_wanted = false;
         self.request_job(cx, SnapshotTask::Building(at, membership));
@@ -310,13 +311,13 @@ impl Snapshots {
     pub(super) fn free_garbage(&mut self, cx: &mut Context) {
         if cx.has_garbage && self.task.is_none() {
             // Each job first drops the garbage, and this one does nothing else.
-            cx.jobs.begin(Bytes::new);
+            cx.jobs.queue_snapshot_job(Bytes::new);
             self.request_job(cx, SnapshotTask::Freeing);
         }
     }
 
     /// Saves a snapshot that this node has built. An empty state means that the job could not read the state back.
-    pub(super) fn save_own(&mut self, cx: &mut Context, snapshot: Snapshot) {
+    pub(super) fn save_built(&mut self, cx: &mut Context, snapshot: Snapshot) {
         if snapshot.state.is_empty() {
             // The next round of maintenance reports the error of a database.
             if !cx.has_database {
@@ -380,7 +381,7 @@ impl Snapshots {
     }
 
     /// Ends the work on a snapshot when the record that names it is durable.
-    pub(super) fn handle_recorded(&mut self, cx: &Context, is_full_for_records: bool) {
+    pub(super) fn handle_snapshot_durable(&mut self, cx: &Context, is_full_for_records: bool) {
         if matches!(self.task, Some(SnapshotTask::Recording)) {
             self.task = None;
             let recorded_index = cx.snapshot.as_ref().map(|snapshot| snapshot.at.index);
@@ -394,7 +395,7 @@ impl Snapshots {
     }
 
     /// Halts the node, because a snapshot could not be saved. If the disk was full before, tries again later.
-    pub(super) fn handle_failed(&mut self, cx: &mut Context, reason: String) -> Result<(), Halt> {
+    pub(super) fn handle_save_failed(&mut self, cx: &mut Context, reason: String) -> Result<(), Halt> {
         if matches!(self.task, Some(SnapshotTask::Repairing(_))) {
             self.task = None;
             // The memory has the only intact copy, which a halt would destroy.
@@ -418,7 +419,7 @@ impl Snapshots {
     }
 
     /// Saves a received snapshot. There is no state if its checksum was wrong.
-    pub(super) fn handle_joined(
+    pub(super) fn save_received(
         &mut self,
         cx: &mut Context,
         from: NodeId,
@@ -426,7 +427,7 @@ impl Snapshots {
         state: Option<Bytes>,
     ) {
         let Some(state) = state else { return cx.count_refusal(from, Refusal::MalformedSnapshot) };
-        cx.jobs.expect_checksum(meta.checksum);
+        cx.jobs.set_pending_checksum(meta.checksum);
         let snapshot = Snapshot { at: meta.at, membership: meta.membership, state };
         self.save(cx, snapshot, |snapshot| SnapshotTask::Receiving(from, meta.term, snapshot));
     }
@@ -469,7 +470,7 @@ impl Part for Snapshots {
 }
 
 fn replace_latest(cx: &mut Context, snapshot: Snapshot) {
-    cx.jobs.promote_next_checksum();
+    cx.jobs.promote_pending_checksum();
     if let Some(previous_snapshot) = cx.snapshot.replace(snapshot) {
         cx.discard(previous_snapshot.state.len(), previous_snapshot);
     }

@@ -57,11 +57,11 @@ const CHUNK_BYTES_MAX: u64 = 2 * 1024 * 1024;
 /// Number of requests without progress after which the node turns to the leader.
 const ATTEMPTS_BEFORE_LEADER: u32 = 3;
 /// Longest timeout of a request, in election timeouts.
-const TIMEOUT_FACTOR_MAX: u32 = 8;
+const REQUEST_ELECTION_TIMEOUTS_MAX: u32 = 8;
 /// Number of requests without progress after which the node tries a voter other than the leader.
 const ATTEMPTS_BEFORE_OTHER_VOTER: u32 = 12;
 /// Factor of the longest election timeout after which a leader that has committed nothing counts as stalled.
-const STALLED_FACTOR: u32 = 4;
+const STALLED_AFTER_ELECTION_TIMEOUTS: u32 = 4;
 
 /// The maintenance of this node's database.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -146,7 +146,7 @@ impl StateTransfer {
     }
 
     /// Records that the latest snapshot is durable.
-    pub(in crate::node) fn record_checkpoint(&mut self, cx: &Context) {
+    pub(in crate::node) fn record_durable_snapshot(&mut self, cx: &Context) {
         self.checkpoint_index =
             cx.snapshot.as_ref().map_or(self.checkpoint_index, |snapshot| snapshot.at.index);
         if cx.lacks_state {
@@ -247,7 +247,7 @@ impl StateTransfer {
             // The leader answers, but offers nothing. Perhaps it cannot read its database.
             if transfer.attempts >= ATTEMPTS_BEFORE_OTHER_VOTER
                 && gap != StateGap::Ahead
-                && let Some(other_voter) = other_source(cx)
+                && let Some(other_voter) = random_other_voter(cx)
             {
                 transfer.source = Some(other_voter);
                 transfer.attempts = 0;
@@ -274,7 +274,10 @@ impl StateTransfer {
             self.request_number += 1;
             transfer.first_sent_at = cx.now;
         }
-        let backoff = Backoff::new(cx.election_timeout_max(), cx.election_timeout_max() * TIMEOUT_FACTOR_MAX);
+        let backoff = Backoff::new(
+            cx.election_timeout_max(),
+            cx.election_timeout_max() * REQUEST_ELECTION_TIMEOUTS_MAX,
+        );
         transfer.next_send_at = Some(cx.now + backoff.after_retries(transfer.attempts));
         transfer.attempts = transfer.attempts.saturating_add(1);
         send(cx, source, StateMessage::Request(self.request_number, transfer.request.clone()));
@@ -350,7 +353,7 @@ impl StateTransfer {
     }
 
     /// Commits up to the index of a follower's copy, if this leader is stalled and its own database has reached that index.
-    pub(in crate::node) fn commit_up_to_copy(&self, cx: &mut Context, index: LogIndex) {
+    pub(in crate::node) fn commit_if_stalled(&self, cx: &mut Context, index: LogIndex) {
         let is_in_database = !cx.lacks_state && index <= self.database_index;
         if is_in_database
             && is_leader_stalled(cx)
@@ -372,7 +375,7 @@ impl StateTransfer {
 }
 
 /// Selects a connected voter other than the leader.
-fn other_source(cx: &Context) -> Option<NodeId> {
+fn random_other_voter(cx: &Context) -> Option<NodeId> {
     let mut candidates = cx.links.connected_nodes();
     let voters = cx.membership()?.voters();
     candidates.retain(|node| voters.contains(node));
@@ -395,7 +398,8 @@ fn has_latest_state(cx: &Context) -> bool {
 fn is_leader_stalled(cx: &Context) -> bool {
     let Some(raft) = &cx.raft else { return false };
     let Some(start) = cx.leadership_start else { return false };
-    !raft.has_committed_in_its_term() && cx.now >= start.at + cx.election_timeout_max() * STALLED_FACTOR
+    !raft.has_committed_in_its_term()
+        && cx.now >= start.at + cx.election_timeout_max() * STALLED_AFTER_ELECTION_TIMEOUTS
 }
 
 fn send(cx: &mut Context, to: NodeId, message: StateMessage) {
@@ -452,9 +456,9 @@ mod tests {
     fn stalled_leader_commits_a_copy_only_if_its_own_database_contains_it() {
         let at = Position { index: BIRTH.index.next(), term: BIRTH.term };
         for (head, timeouts, commit) in [
-            (at.index, STALLED_FACTOR, at.index),
+            (at.index, STALLED_AFTER_ELECTION_TIMEOUTS, at.index),
             (at.index, 0, BIRTH.index),
-            (BIRTH.index, STALLED_FACTOR, BIRTH.index),
+            (BIRTH.index, STALLED_AFTER_ELECTION_TIMEOUTS, BIRTH.index),
         ] {
             let mut durable = formed();
             durable.entries.push(Entry { at, content: Content::Command(Bytes::new()) });
@@ -462,7 +466,7 @@ mod tests {
             let later = node.core.cx.now + node.core.cx.election_timeout_max() * timeouts;
             node.core.cx.now = later;
             let transfer = StateTransfer { database_index: head, ..StateTransfer::default() };
-            transfer.commit_up_to_copy(&mut node.core.cx, at.index);
+            transfer.commit_if_stalled(&mut node.core.cx, at.index);
             assert_eq!(node.indexes().unwrap().commit, commit);
         }
     }
@@ -471,7 +475,7 @@ mod tests {
     fn leader_is_not_stalled_once_it_has_committed_in_its_term() {
         let mut node = leader();
         catch_up(&mut node);
-        let later = node.core.cx.now + node.core.cx.election_timeout_max() * STALLED_FACTOR;
+        let later = node.core.cx.now + node.core.cx.election_timeout_max() * STALLED_AFTER_ELECTION_TIMEOUTS;
         node.core.cx.now = later;
         assert!(!is_leader_stalled(&node.core.cx));
     }
@@ -492,7 +496,7 @@ mod tests {
         let mut cx = start(formed(), Instant::ORIGIN).core.cx;
         for (node, source) in [(id(1), None), (id(2), Some(id(2)))] {
             assert!(cx.links.set_state(&"node2:9093".parse().unwrap(), LinkState::Up { node }));
-            assert_eq!(other_source(&cx), source);
+            assert_eq!(random_other_voter(&cx), source);
         }
     }
 

@@ -9,7 +9,7 @@ use super::super::tests::{
     config, elected, formed, hear, id, leader, messages, propose, replies, settle, settle_saving,
 };
 use super::jobs::Jobs;
-use super::{ENTRY_OVERHEAD_BYTES, RETRY_BACKOFF, Snapshots, staggered_first_limit};
+use super::{ENTRY_OVERHEAD_BYTES, RETRY_BACKOFF, Snapshots, staggered_threshold};
 use crate::application::kv::{self, KeyValue, Operation, Transaction};
 use crate::application::state_machine::{Decoder, Rules, RulesInForce};
 use crate::base::id::{LogIndex, NodeId, RequestId, Term};
@@ -57,7 +57,7 @@ fn entries_retained_after_compaction_are_bounded_in_bytes() {
 
 #[test]
 fn three_nodes_build_their_first_snapshots_at_different_times() {
-    let limits = [1, 2, 3].map(|id| staggered_first_limit(1000, NodeId::new(id).unwrap()));
+    let limits = [1, 2, 3].map(|id| staggered_threshold(1000, NodeId::new(id).unwrap()));
     assert_eq!(limits, [500, 750, 250]);
 }
 
@@ -181,7 +181,7 @@ fn node_with_full_disk_accepts_only_commands_that_shrink_state() {
     // As if it was time for that, and the state had been longer before.
     node.core.state.snapshots.retry_at = None;
     node.core.state.snapshots.failed_state_bytes = 0;
-    node.core_mut().consider_snapshot();
+    node.core_mut().begin_snapshot_if_due();
     settle(&mut node);
     assert_matches!(execute(&mut node, put), Some(Reply::Done { .. }), "there was room for a snapshot");
     node.core.state.snapshots.is_wanted = true;
@@ -201,8 +201,8 @@ fn snapshot_that_had_no_room_is_saved_again_only_after_the_longest_pause() {
         ..Snapshots::default()
     };
     for saving in [None, Some(&snapshot)] {
-        snapshots.save_own(&mut node.core.cx, snapshot.clone());
-        assert_eq!(snapshots.saving(), saving);
+        snapshots.save_built(&mut node.core.cx, snapshot.clone());
+        assert_eq!(snapshots.pending_snapshot(), saving);
     }
 }
 
@@ -220,7 +220,7 @@ fn older_snapshot_does_not_replace_the_latest_one() {
 fn node_has_no_image_until_the_driver_takes_the_snapshot_job() {
     let mut node = leader();
     catch_up(&mut node);
-    node.core_mut().request_snapshot();
+    node.core_mut().force_snapshot_if_stale();
     while node.poll().is_some() {}
     assert!(node.image().is_none());
     assert!(node.take_snapshot_job().is_some());
@@ -237,9 +237,9 @@ fn snapshot_of_an_unsupported_version_is_joined_but_not_decoded() {
     for (versions, is_decoded) in [(1..=1, false), (1..=2, true)] {
         let mut jobs = Jobs::default();
         let decoder = Decoder::new(|_, _| Ok(()));
-        jobs.begin_to_join(vec![state.clone()], checksum, Some(decoder), Rules::new("store", versions));
+        jobs.queue_assembly(vec![state.clone()], checksum, Some(decoder), Rules::new("store", versions));
         assert_eq!(jobs.waiting_snapshot_job.take().unwrap().write(), state);
-        assert_eq!(jobs.take_restored().is_some(), is_decoded);
+        assert_eq!(jobs.take_decoded_snapshot().is_some(), is_decoded);
     }
 }
 

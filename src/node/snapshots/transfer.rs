@@ -40,9 +40,9 @@ use crate::raft::{self, Position, Refusal, Snapshot};
 /// Maximum number of chunks in flight to one follower. The released message for a chunk is [`SnapshotMessage::Part`].
 const CHUNKS_IN_FLIGHT_MAX: u64 = 32;
 /// Factor of the longest election timeout after which a silent follower gets a probe.
-const PROBE_TIMEOUT_FACTOR: u32 = 2;
+const PROBE_AFTER_ELECTION_TIMEOUTS: u32 = 2;
 /// Maximum number of probes without progress, after which the transfer is given up.
-const RETRIES_MAX: u32 = 5;
+const PROBES_MAX: u32 = 5;
 
 /// Snapshot that is being sent.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -82,7 +82,7 @@ impl OutgoingTransfer {
     }
 
     /// Sends an empty chunk at the end of the snapshot, to ask a silent follower for an acknowledgement.
-    fn probe(&mut self, cx: &mut Context, to: NodeId) {
+    fn send_probe(&mut self, cx: &mut Context, to: NodeId) {
         self.is_probing = true;
         let meta = self.meta.clone();
         let offset = self.meta.length;
@@ -128,7 +128,7 @@ impl Received {
 
 impl IncomingTransfer {
     /// Appends a chunk and those that have overtaken it, or keeps it for later if it is early itself.
-    fn add(&mut self, offset: u64, bytes: &[u8]) {
+    fn add_chunk(&mut self, offset: u64, bytes: &[u8]) {
         let fits = to_u64(bytes.len()) <= self.meta.length.saturating_sub(offset);
         if !fits || bytes.is_empty() || offset < self.state.length {
             return;
@@ -176,7 +176,7 @@ impl Transfers {
     }
 
     /// Iterates over the nodes that receive a snapshot, each with the index of that snapshot.
-    pub(in crate::node) fn receivers(&self) -> impl Iterator<Item = (NodeId, LogIndex)> {
+    pub(in crate::node) fn outgoing_snapshot_indexes(&self) -> impl Iterator<Item = (NodeId, LogIndex)> {
         self.outgoing.iter().map(|(node, outgoing)| (*node, outgoing.meta.at.index))
     }
 
@@ -187,7 +187,7 @@ impl Transfers {
 
     /// Begins to send the latest snapshot to `to`, as Raft has requested. Returns `false` if a later snapshot is needed, because
     /// this one does not list `to` as a member.
-    pub(in crate::node) fn begin(&mut self, cx: &mut Context, to: NodeId) -> bool {
+    pub(in crate::node) fn try_send_snapshot(&mut self, cx: &mut Context, to: NodeId) -> bool {
         let is_member = cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.membership.contains(to));
         if is_member {
             self.start_transfer(cx, to);
@@ -201,7 +201,7 @@ impl Transfers {
     ///
     /// That node does not take part in consensus yet, so Raft cannot know what it lacks. The snapshot must not be
     /// older than its admission: an older one may list it as the voter that it was before its disk was damaged.
-    pub(in crate::node) fn begin_first_transfer(&mut self, cx: &mut Context, to: NodeId) -> bool {
+    pub(in crate::node) fn try_send_first_snapshot(&mut self, cx: &mut Context, to: NodeId) -> bool {
         if self.outgoing.contains_key(&to) {
             return true;
         }
@@ -244,14 +244,14 @@ impl Transfers {
     pub(in crate::node) fn handle_message(
         &mut self,
         cx: &mut Context,
-        join: &JoinState,
+        join_state: &JoinState,
         snapshots: &Snapshots,
         from: NodeId,
         message: SnapshotMessage,
     ) {
         match message {
             SnapshotMessage::Part { parcel: meta, offset, bytes } => {
-                self.handle_chunk(cx, join, snapshots, from, IncomingChunk { meta, offset, bytes })
+                self.handle_chunk(cx, join_state, snapshots, from, IncomingChunk { meta, offset, bytes })
             }
             SnapshotMessage::Received { term, at, until: received_bytes, is_done } => {
                 self.handle_acknowledgement(cx, from, term, at, received_bytes, is_done);
@@ -316,13 +316,13 @@ impl Transfers {
     fn handle_chunk(
         &mut self,
         cx: &mut Context,
-        join: &JoinState,
+        join_state: &JoinState,
         snapshots: &Snapshots,
         from: NodeId,
         chunk: IncomingChunk,
     ) {
         let IncomingChunk { meta, offset, bytes } = chunk;
-        match admit_snapshot(cx, join, snapshots, from, &meta) {
+        match admit_snapshot(cx, join_state, snapshots, from, &meta) {
             Ok(()) => {}
             Err(Refusal::SnapshotBehind) => return acknowledge_unneeded(cx, from, &meta, 0),
             Err(refusal) => return cx.count_refusal(from, refusal),
@@ -358,13 +358,13 @@ impl Transfers {
         // A new leader may continue the transfer of the previous one: equal states have equal bytes.
         incoming.from = from;
         incoming.meta.term = meta.term;
-        incoming.add(offset, &bytes);
+        incoming.add_chunk(offset, &bytes);
         let received_bytes = incoming.state.length;
         self.incoming = Some(incoming);
         acknowledge(cx, from, &meta, received_bytes);
     }
 
-    pub(in crate::node) fn bytes_received(&self) -> u64 {
+    pub(in crate::node) fn received_bytes(&self) -> u64 {
         self.incoming.as_ref().map_or(0, |incoming| incoming.state.length)
     }
 
@@ -373,7 +373,7 @@ impl Transfers {
     pub(in crate::node) fn take_complete(
         &mut self,
         cx: &mut Context,
-        join: &JoinState,
+        join_state: &JoinState,
         snapshots: &Snapshots,
     ) -> Option<(NodeId, SnapshotMeta, Vec<Bytes>)> {
         let IncomingTransfer { from, meta, state, .. } = self.incoming.as_ref()?;
@@ -395,7 +395,7 @@ impl Transfers {
         }
         let from = *from;
         let meta = meta.clone();
-        if let Err(refusal) = admit_snapshot(cx, join, snapshots, from, &meta) {
+        if let Err(refusal) = admit_snapshot(cx, join_state, snapshots, from, &meta) {
             if refusal == Refusal::SnapshotBehind {
                 acknowledge_unneeded(cx, from, &meta, meta.length);
             }
@@ -424,22 +424,22 @@ impl Part for Transfers {
         for (node, outgoing) in &mut self.outgoing {
             if outgoing.reconnect_probe_at.is_some_and(|due_at| due_at <= now) {
                 outgoing.reconnect_probe_at = None;
-                outgoing.probe(cx, *node);
+                outgoing.send_probe(cx, *node);
             }
         }
-        let timed_out: Vec<NodeId> = (self.outgoing.iter())
+        let timed_out_nodes: Vec<NodeId> = (self.outgoing.iter())
             .filter(|(_, outgoing)| outgoing.timeout_at <= now)
             .map(|(node, _)| *node)
             .collect();
-        for node in timed_out {
+        for node in timed_out_nodes {
             let outgoing = self.outgoing.get_mut(&node).expect("the loop ends only the current transfer");
-            if outgoing.retries >= RETRIES_MAX {
+            if outgoing.retries >= PROBES_MAX {
                 self.end_transfer(cx, node, TransferOutcome::Failed);
                 continue;
             }
             outgoing.retries += 1;
             outgoing.timeout_at = timeout_at;
-            outgoing.probe(cx, node);
+            outgoing.send_probe(cx, node);
         }
     }
 
@@ -470,7 +470,7 @@ impl Part for Transfers {
 }
 
 fn probe_timeout(cx: &Context) -> Duration {
-    cx.election_timeout_max() * PROBE_TIMEOUT_FACTOR
+    cx.election_timeout_max() * PROBE_AFTER_ELECTION_TIMEOUTS
 }
 
 /// Frees the state of an ended transfer, unless the latest snapshot shares it.
@@ -483,21 +483,21 @@ fn discard_outgoing(cx: &mut Context, outgoing: OutgoingTransfer) {
 /// Returns the index and the length of the snapshot in a message, if this node needs it but it is above the limit.
 pub(in crate::node) fn oversized_snapshot(
     cx: &Context,
-    join: &JoinState,
+    join_state: &JoinState,
     snapshots: &Snapshots,
     from: NodeId,
     message: &SnapshotMessage,
 ) -> Option<(LogIndex, u64)> {
     let SnapshotMessage::Part { parcel: meta, .. } = message else { return None };
     let is_oversized = meta.length > cx.config.limits.snapshot_state_bytes_max;
-    (is_oversized && admit_snapshot(cx, join, snapshots, from, meta).is_ok())
+    (is_oversized && admit_snapshot(cx, join_state, snapshots, from, meta).is_ok())
         .then_some((meta.at.index, meta.length))
 }
 
 /// Checks that a snapshot can be accepted: by consensus, or by a node that is joining the cluster.
 fn admit_snapshot(
     cx: &Context,
-    join: &JoinState,
+    join_state: &JoinState,
     snapshots: &Snapshots,
     from: NodeId,
     meta: &SnapshotMeta,
@@ -510,7 +510,7 @@ fn admit_snapshot(
         };
     }
     let is_joining = matches!(cx.formation.standing(), FormationState::Joining { .. });
-    if !is_joining || !join.is_snapshot_source(from, at.index) || snapshots.first_state.is_some() {
+    if !is_joining || !join_state.is_snapshot_source(from, at.index) || snapshots.first_state.is_some() {
         return Err(Refusal::NotFromLeader);
     }
     raft::admit_first_snapshot(cx.config.id, *term, *at, membership)

@@ -41,19 +41,19 @@ impl TimeKeeper {
     }
 
     /// Returns for how long there has been a leader since the last entry with a time.
-    fn time_since_timestamp(&self) -> Duration {
+    fn led_time_since_timestamp(&self) -> Duration {
         self.leader_seen_at.saturating_since(self.last_timestamp_at)
     }
 
     /// Returns the current cluster time as far as this node knows it, for queries.
-    pub(in crate::node) fn estimate(&self, cx: &Context) -> ClusterTime {
+    pub(in crate::node) fn estimate_cluster_time(&self, cx: &Context) -> ClusterTime {
         if cx.leadership_start.is_some() {
             return cx.cluster_time();
         }
         let last_unapplied_command =
             if cx.applied < cx.last_index() { cx.raft.as_ref().and_then(Raft::last_command) } else { None };
         let logged_time = last_unapplied_command.and_then(|entry| time_in(&entry)).unwrap_or_default();
-        cx.cluster_time().max(logged_time).after(self.time_since_timestamp())
+        cx.cluster_time().max(logged_time).after(self.led_time_since_timestamp())
     }
 
     /// Records that entries or a snapshot came into the log.
@@ -92,7 +92,7 @@ impl Part for TimeKeeper {
             let last_command = cx.raft.as_ref().and_then(Raft::last_command);
             let logged_time = last_command
                 .and_then(|entry| time_in(&entry))
-                .map(|time| time.after(self.time_since_timestamp()));
+                .map(|time| time.after(self.led_time_since_timestamp()));
             let time = cx.cluster_state.time().max(logged_time.unwrap_or_default());
             cx.leadership_start = Some(LeadershipStart { at: cx.now, cluster_time: time });
         }

@@ -118,7 +118,7 @@ fn snapshot_holds_membership_as_of_its_index() {
     let mut node = leader();
     catch_up(&mut node);
     node.core.state.snapshots.is_wanted = true;
-    node.core_mut().consider_snapshot();
+    node.core_mut().begin_snapshot_if_due();
     while node.poll().is_some() {}
     let state = node.take_snapshot_job().unwrap().write();
     with_third_voter(&mut node);

@@ -260,7 +260,7 @@ fn released_query_is_rejected_while_the_node_fetches_its_state() {
     let mut round = Round::default();
     round.report.gap = Some(StateGap::Behind);
     cx.lacks_state = true;
-    state.state_transfer.record_checkpoint(cx);
+    state.state_transfer.record_durable_snapshot(cx);
     state.state_transfer.begin_round(cx);
     state.state_transfer.end_round(cx, Some(&round));
     state.waiting_queries.release(&[1], cx.applied);

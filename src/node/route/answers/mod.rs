@@ -200,7 +200,7 @@ impl Core<'_> {
     pub(super) fn query_context(&self) -> QueryContext {
         let index = self.cx.applied;
         let version = self.cx.cluster_state.version();
-        let time = self.state.time_keeper.estimate(&self.cx).elapsed();
+        let time = self.state.time_keeper.estimate_cluster_time(&self.cx).elapsed();
         QueryContext { index, time, version, ..QueryContext::default() }
     }
 
@@ -222,7 +222,7 @@ impl Core<'_> {
     pub(super) fn answer_read_only_call(&mut self, id: RequestId, call: ReadOnlyCall) {
         let query = match call {
             ReadOnlyCall::Query(query) => query,
-            ReadOnlyCall::Grows(submitted) => return self.admit_unless_growing(id, submitted),
+            ReadOnlyCall::Grows(submitted) => return self.queue_unless_growing(id, submitted),
         };
         let context = query.complete_context(self.query_context());
         let reply = match self.host.query(&query.bytes, &context, self.query_capabilities()) {

@@ -33,7 +33,7 @@ pub(in crate::node) fn verify(
 }
 
 /// Returns the work that encodes a snapshot of a copy of the state, and reads it back.
-pub(in crate::node) fn verified_snapshot(
+pub(in crate::node) fn verified_snapshot_job(
     cluster_state: &ClusterState,
     frozen_copy: Result<VerifiableCopy, RestoreError>,
 ) -> impl FnOnce() -> Result<Bytes, RestoreError> + Send + 'static + use<> {

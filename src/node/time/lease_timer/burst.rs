@@ -34,15 +34,15 @@ pub(super) struct Burst {
 }
 
 impl Burst {
-    /// Plans the next burst. The node has applied the `unfinished_burst` one, if any, and found a timer due at `due_since`.
-    pub(super) fn after(
-        unfinished_burst: Option<Burst>,
+    /// Plans the next burst. The node has applied the `previous_burst` one, if any, and found a timer due at `due_since`.
+    pub(super) fn plan(
+        previous_burst: Option<Burst>,
         cx: &Context,
         throttle: &Throttle,
         due_since: Instant,
     ) -> Burst {
         let wanted_count =
-            unfinished_burst.map_or(1, |previous_burst| previous_burst.next_entry_count(due_since));
+            previous_burst.map_or(1, |previous_burst| previous_burst.next_entry_count(due_since));
         let mut entry_count = 1;
         while entry_count < wanted_count && throttle.has_space_after_timers(cx, entry_count) {
             entry_count += 1;

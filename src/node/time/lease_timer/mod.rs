@@ -32,7 +32,7 @@ use crate::node::requests::throttle::Throttle;
 use crate::raft::SoftState;
 
 /// Resolution of cluster time. Two entries of the same time end the same sessions.
-const RESOLUTION: Duration = Duration::from_millis(1);
+const CLUSTER_TIME_RESOLUTION: Duration = Duration::from_millis(1);
 /// Most cluster time that a crash of all nodes loses while a deadline is pending.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -59,7 +59,7 @@ fn timer_deadline(cx: &Context) -> Option<ClusterTime> {
 }
 
 /// Returns the time at which the log is to record the time again, if a deadline is pending.
-fn next_checkpoint(cx: &Context) -> Option<ClusterTime> {
+fn next_checkpoint_time(cx: &Context) -> Option<ClusterTime> {
     let cluster_state = &cx.cluster_state;
     let has_token =
         || cluster_state.enrollment().valid_token_expiries(cluster_state.time().elapsed()).next().is_some();
@@ -109,7 +109,7 @@ impl LeaseTimer {
         }
         self.due_since = None;
         if is_timer_due(cx) {
-            let burst = Burst::after(self.burst, cx, throttle, due_since);
+            let burst = Burst::plan(self.burst, cx, throttle, due_since);
             let previous_last_index = cx.last_index();
             self.append(cx, ControlEntry::Timer.seal(burst.time), burst.entry_count);
             let is_appended = cx.last_index() > previous_last_index;
@@ -130,7 +130,8 @@ impl LeaseTimer {
         // Raft drops the entry while too much is uncommitted.
         let is_appended = cx.last_index() > previous_last_index;
         self.awaited_index = cx.last_index();
-        self.next_append_at = cx.now + if is_appended { RESOLUTION } else { cx.election_timeout_max() };
+        self.next_append_at =
+            cx.now + if is_appended { CLUSTER_TIME_RESOLUTION } else { cx.election_timeout_max() };
         if is_appended {
             self.must_announce_time = false;
         }
@@ -147,7 +148,7 @@ impl Part for LeaseTimer {
         let timer_deadline = if self.due_since.is_none() { timer_deadline(cx) } else { None };
         let announcement_time = self.must_announce_time.then_some(leadership_start.cluster_time);
         let pending_times =
-            [cx.cluster_state.next_expiry(), timer_deadline, next_checkpoint(cx), announcement_time];
+            [cx.cluster_state.next_expiry(), timer_deadline, next_checkpoint_time(cx), announcement_time];
         let earliest_time = pending_times.into_iter().flatten().min()?;
         // Cluster time has advanced with the local clock since this leadership began.
         let due_at = leadership_start.at
@@ -165,7 +166,7 @@ impl Part for LeaseTimer {
 
     fn handle_leave(&mut self, cx: &mut Context) {
         let is_time_observed = self.may_query_time && cx.metadata().feature_level() >= SHARED_TIME;
-        if cx.is_leader() && (is_time_observed || next_checkpoint(cx).is_some()) {
+        if cx.is_leader() && (is_time_observed || next_checkpoint_time(cx).is_some()) {
             self.append_time(cx);
         }
     }

@@ -57,11 +57,11 @@ use crate::raft::{self, SoftState};
 /// Minimum time after the bootstrap in which the leader tries to raise the feature level.
 const BOOTSTRAP_WINDOW_MIN: Duration = Duration::from_secs(10);
 /// The bootstrap window as a factor of the longest election timeout. It covers a few failed elections, and then the registrations.
-const BOOTSTRAP_WINDOW_FACTOR: u32 = 6;
+const BOOTSTRAP_WINDOW_ELECTION_TIMEOUTS: u32 = 6;
 /// Factor of the longest election timeout for which a leader waits for the registrations of its members.
-const REGISTRATION_TIMEOUT_FACTOR: u32 = 2;
+const COLLECTION_ELECTION_TIMEOUTS: u32 = 2;
 /// Factor of the registration timeout after which a leader begins to wait again.
-const REGISTRATION_RETRY_FACTOR: u32 = 3;
+const COLLECTION_RETRY_FACTOR: u32 = 3;
 
 /// Registration of the members of a cluster without partitioning, and a leader's attempts to raise the level.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -91,10 +91,9 @@ impl Registrations {
         if !matches!(rejection, Rejection::Unregistered(_)) || cx.config.partitioning.is_some() {
             return rejection;
         }
-        let timeout = cx.election_timeout_max() * REGISTRATION_TIMEOUT_FACTOR;
+        let timeout = cx.election_timeout_max() * COLLECTION_ELECTION_TIMEOUTS;
         let collection_time = self.collection_started_at.map(|began_at| cx.now.saturating_since(began_at));
-        if collection_time.is_none_or(|collection_time| collection_time > timeout * REGISTRATION_RETRY_FACTOR)
-        {
+        if collection_time.is_none_or(|collection_time| collection_time > timeout * COLLECTION_RETRY_FACTOR) {
             self.collection_started_at = Some(cx.now);
             self.last_request_at = None;
         } else if collection_time.is_some_and(|collection_time| collection_time > timeout) {
@@ -107,7 +106,7 @@ impl Registrations {
         {
             self.last_request_at = Some(cx.now);
             deregister_former_members(cx);
-            self.register(cx, own_registration(cx));
+            self.append_registration(cx, own_registration(cx));
         }
         Rejection::Busy
     }
@@ -123,7 +122,7 @@ impl Registrations {
         }
         let delay = cx.election_timeout_max();
         self.next_raise_for_leases_at = cx.now + delay;
-        match try_to_raise(cx, LEASE_READS) {
+        match try_to_raise_level(cx, LEASE_READS) {
             Err(rejection) if cx.now >= self.next_collection_at => {
                 let leadership_time =
                     cx.leadership_start.map_or(delay, |start| cx.now.saturating_since(start.at));
@@ -140,13 +139,13 @@ impl Registrations {
         let is_wanted = cx.config.partitioning.is_none() && self.collection_started_at.is_some();
         if is_wanted && !is_registered(cx, registration) {
             // A weight of zero only marks the message as a registration without partitioning.
-            self.register(cx, Registration { weight: 1, ..registration.clone() });
+            self.append_registration(cx, Registration { weight: 1, ..registration.clone() });
         }
     }
 
     /// Appends a registration, unless one of that node has yet to be applied. Each entry makes all unregistered nodes send theirs,
     /// so duplicates would multiply.
-    fn register(&mut self, cx: &mut Context, registration: Registration) {
+    fn append_registration(&mut self, cx: &mut Context, registration: Registration) {
         let node = registration.node;
         if self.registration_indexes.get(&node).is_none_or(|index| *index <= cx.applied) {
             cx.propose_metadata(Command::RegisterNode(registration));
@@ -166,8 +165,8 @@ impl Part for Registrations {
         if cx.now < self.next_initial_raise_at {
             return;
         }
-        let Some(level) = initial_feature_level(cx) else { return };
-        let raise_result = try_to_raise(cx, level);
+        let Some(level) = pending_initial_level(cx) else { return };
+        let raise_result = try_to_raise_level(cx, level);
         let timing = &cx.config.timing;
         let is_proposed = raise_result == Ok(true);
         let delay = if is_proposed { timing.election_timeout.end } else { timing.heartbeat_interval };
@@ -190,7 +189,7 @@ impl Part for Registrations {
 
 /// Returns the level to which this leader still has to raise a new cluster: the highest one that all initial voters understand, as
 /// far as they have registered.
-fn initial_feature_level(cx: &Context) -> Option<u16> {
+fn pending_initial_level(cx: &Context) -> Option<u16> {
     if !cx.is_leader() || !is_within_bootstrap_window(cx) {
         return None;
     }
@@ -202,13 +201,14 @@ fn initial_feature_level(cx: &Context) -> Option<u16> {
 fn is_within_bootstrap_window(cx: &Context) -> bool {
     cx.bootstrapped_at.is_some_and(|bootstrapped_at| {
         cx.now
-            < bootstrapped_at + BOOTSTRAP_WINDOW_MIN.max(cx.election_timeout_max() * BOOTSTRAP_WINDOW_FACTOR)
+            < bootstrapped_at
+                + BOOTSTRAP_WINDOW_MIN.max(cx.election_timeout_max() * BOOTSTRAP_WINDOW_ELECTION_TIMEOUTS)
     })
 }
 
 /// Returns whether this initial member expects its cluster to set the number of virtual nodes of the hash ring. A client that
 /// got the metadata now would use another number.
-pub(in crate::node) fn awaits_ring_size(cx: &Context) -> bool {
+pub(in crate::node) fn awaits_virtual_node_count(cx: &Context) -> bool {
     cx.virtual_nodes.is_some()
         && is_within_bootstrap_window(cx)
         && cx.metadata().feature_level() == FEATURE_LEVEL_FIRST
@@ -216,7 +216,7 @@ pub(in crate::node) fn awaits_ring_size(cx: &Context) -> bool {
 
 /// Returns whether the leader of a new cluster is about to raise its feature level.
 pub(in crate::node) fn is_raising_initial_feature_level(cx: &Context) -> bool {
-    initial_feature_level(cx).is_some()
+    pending_initial_level(cx).is_some()
 }
 
 /// Returns the time until which the leader of a new cluster holds proposals back, because it has not raised the level yet.
@@ -224,7 +224,7 @@ pub(in crate::node) fn holds_proposals_until(cx: &Context) -> Option<Instant> {
     if !is_raising_initial_feature_level(cx) {
         return None;
     }
-    let until = cx.leadership_start?.at + cx.election_timeout_max() * REGISTRATION_TIMEOUT_FACTOR;
+    let until = cx.leadership_start?.at + cx.election_timeout_max() * COLLECTION_ELECTION_TIMEOUTS;
     (cx.now < until).then_some(until)
 }
 
@@ -267,7 +267,7 @@ pub(in crate::node) fn check_level_raise(cx: &Context, proposal: &Proposal) -> R
 /// not registered.
 ///
 /// Only a new cluster reaches [`SIZED_RINGS`] in this way, so this also sets the size of its hash ring.
-fn try_to_raise(cx: &mut Context, target_level: u16) -> Result<bool, Rejection> {
+fn try_to_raise_level(cx: &mut Context, target_level: u16) -> Result<bool, Rejection> {
     let raise_command = Command::SetFeatureLevel { from: cx.metadata().feature_level(), to: target_level };
     check_level_raise(cx, &Proposal::Metadata(Box::new(raise_command.clone())))?;
     let is_supported = all_support_level(cx, target_level);

@@ -317,11 +317,11 @@ fn a_member_that_never_registers_is_named_and_delays_the_level_until_it_is_upgra
     let mut pair = Pair::start(false);
     let leader = pair.leader();
     let silent = pair.nodes[1 - leader].core.cx.config.id;
-    let timeout = config().timing.election_timeout.end * REGISTRATION_TIMEOUT_FACTOR;
+    let timeout = config().timing.election_timeout.end * COLLECTION_ELECTION_TIMEOUTS;
     let began = pair.now;
     let mut answers = Vec::new();
     // The leader waits, names the member for a while, and then waits again.
-    while pair.now.saturating_since(began) < timeout * REGISTRATION_RETRY_FACTOR + timeout / 2 {
+    while pair.now.saturating_since(began) < timeout * COLLECTION_RETRY_FACTOR + timeout / 2 {
         let answer = pair.raise(leader);
         if answers.last() != Some(&answer) {
             answers.push(answer);

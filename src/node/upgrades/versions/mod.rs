@@ -49,9 +49,9 @@ const PROBLEM_TTL: Duration = Duration::from_secs(10);
 /// Number of messages that are ignored from an initial member that has not introduced itself. Releases before 0.1.2 never do.
 const IGNORED_MESSAGES_MAX: u32 = 8;
 /// Factor of the longest election timeout for which the leader of a new cluster waits for the versions of its members.
-const VERSION_WAIT_FACTOR: u32 = 4;
+const VERSION_WAIT_ELECTION_TIMEOUTS: u32 = 4;
 /// Maximum number of versions that a new cluster activates in one step.
-const VERSIONS_AT_ONCE: usize = 256;
+const VERSIONS_PER_STEP_MAX: usize = 256;
 /// The version of the state machine with which each cluster begins.
 const FIRST_VERSION: u16 = 1;
 
@@ -94,11 +94,11 @@ pub(in crate::node) fn check_log_versions(
     recovered_log: &Recovered,
     includes_uncommitted: bool,
 ) -> Result<(), StartError> {
-    let mut in_force = ClusterState::rules_in(&recovered_log.snapshot.state)?;
+    let mut active_rules = ClusterState::rules_in(&recovered_log.snapshot.state)?;
     // The first error about a version whose commands must be replayed. An error about the final version takes precedence.
     let mut replay_check = Ok(());
     if recovered_log.snapshot.at != BIRTH {
-        replay_check = rules.check_replay(in_force.as_ref());
+        replay_check = rules.check_replay(active_rules.as_ref());
     }
     for entry in &recovered_log.entries {
         let Some(content) = entry.command() else { continue };
@@ -106,17 +106,17 @@ pub(in crate::node) fn check_log_versions(
             Some(ControlEntry::InForce(next_rules))
                 if includes_uncommitted || entry.at.index <= recovered_log.hard_state.commit =>
             {
-                in_force = Some(next_rules);
+                active_rules = Some(next_rules);
             }
             Some(_) => {}
             None if replay_check.is_ok() && command_in(content).is_some() => {
-                replay_check = rules.check_replay(in_force.as_ref())
+                replay_check = rules.check_replay(active_rules.as_ref())
             }
             None => {}
         }
     }
-    if let Some(in_force) = &in_force {
-        rules.check(in_force)?;
+    if let Some(active_rules) = &active_rules {
+        rules.check(active_rules)?;
     }
     Ok(replay_check?)
 }
@@ -230,13 +230,13 @@ impl BinaryVersions {
             self.next_check_at = cx.now;
         }
         if cx.raft.is_none() {
-            self.report_other_machine(cx);
+            self.report_mismatch(cx);
         }
     }
 
     /// Returns whether a message must be dropped, because its sender acts as a member but has another state machine or another
     /// initial state, or has not introduced itself yet. A mismatch is reported to the operator.
-    pub(in crate::node) fn must_drop_as_other_machine(
+    pub(in crate::node) fn must_drop_as_mismatched(
         &mut self,
         cx: &mut Context,
         from: NodeId,
@@ -245,7 +245,7 @@ impl BinaryVersions {
         let is_bootstrapping_peer =
             matches!(message, PeerMessage::Formation(message) if message.standing().is_bootstrapping());
         let Some(binary) = self.peer_binaries.get(&from) else {
-            return is_bootstrapping_peer && self.awaits_introduction(cx, from);
+            return is_bootstrapping_peer && self.must_drop_until_introduced(cx, from);
         };
         let acts_as_member = is_between_members(message) || matches!(message, PeerMessage::Formation(_));
         let has_other_machine = !binary.rules.is_same_machine(&self.own)
@@ -267,13 +267,13 @@ impl BinaryVersions {
             self.request_introduction(cx, from);
         }
         if is_new_problem && cx.raft.is_some() {
-            self.report_other_machine(cx);
+            self.report_mismatch(cx);
         }
         true
     }
 
     /// Returns whether this initial member ignores a message of another one, because it does not know its initial state yet.
-    fn awaits_introduction(&mut self, cx: &mut Context, from: NodeId) -> bool {
+    fn must_drop_until_introduced(&mut self, cx: &mut Context, from: NodeId) -> bool {
         if self.initial_state_hash(cx).is_none() || self.ignored_counts.len() >= NODES_MAX {
             return false;
         }
@@ -298,14 +298,14 @@ impl BinaryVersions {
         binary.initial_state_hash.is_some_and(|peer_hash| peer_hash != own_hash)
     }
 
-    fn report_other_machine(&self, cx: &mut Context) {
-        if let Some(refusal) = self.other_machine_refusal(cx) {
+    fn report_mismatch(&self, cx: &mut Context) {
+        if let Some(refusal) = self.mismatch_refusal(cx) {
             cx.emit_event(Event::FormationRefused(refusal));
         }
     }
 
     /// Returns the message for operators about a node with another state machine, if there is one.
-    pub(in crate::node) fn other_machine_refusal(&self, cx: &Context) -> Option<Refusal> {
+    pub(in crate::node) fn mismatch_refusal(&self, cx: &Context) -> Option<Refusal> {
         let is_recent = |at: Instant| cx.now.saturating_since(at) <= PROBLEM_TTL;
         // A node without a cluster may be waiting for that peer, so the mismatch is a problem even without a recent message.
         let is_problem = |binary: &PeerBinary| {
@@ -334,7 +334,7 @@ impl BinaryVersions {
         };
         let mut active_and_appended = cx.cluster_state.rules().into_iter().chain(&self.last_appended_rules);
         let check_result = if binary.rules.is_same_machine(&self.own) {
-            active_and_appended.try_for_each(|in_force| binary.rules.check(in_force))
+            active_and_appended.try_for_each(|active_rules| binary.rules.check(active_rules))
         } else {
             Err(OtherRules::between(&self.own, &binary.rules))
         };
@@ -344,25 +344,26 @@ impl BinaryVersions {
         Compatibility::Incompatible(mismatch)
     }
 
-    fn next_rules(&self, cx: &Context) -> NextVersion {
-        self.rules_after(cx, cx.cluster_state.rules())
+    fn next_version(&self, cx: &Context) -> NextVersion {
+        self.next_version_after(cx, cx.cluster_state.rules())
     }
 
-    fn rules_after(&self, cx: &Context, in_force: Option<&RulesInForce>) -> NextVersion {
+    fn next_version_after(&self, cx: &Context, active_rules: Option<&RulesInForce>) -> NextVersion {
         let Some(membership) = cx.membership() else { return NextVersion::None };
         let member_rules: Vec<_> = membership.members().map(|node| self.rules_of(cx, node)).collect();
-        self.own.next(in_force, &member_rules, is_new_cluster(cx))
+        self.own.next(active_rules, &member_rules, is_new_cluster(cx))
     }
 
     /// Appends the next version. A new cluster gets all later ones that its members support, too, each with an entry of
     /// its own, so that the state machine is called for every step.
     fn append_versions(&mut self, cx: &mut Context, first_rules: RulesInForce) {
-        let next_ready_rules = |last_rules: &RulesInForce| match self.rules_after(cx, Some(last_rules)) {
+        let next_ready_rules = |last_rules: &RulesInForce| match self.next_version_after(cx, Some(last_rules))
+        {
             NextVersion::Ready(next_rules) if awaits_first_command(cx) => Some(next_rules),
             NextVersion::Ready(_) | NextVersion::Unsupported(_) | NextVersion::None => None,
         };
         let versions: Vec<_> =
-            core::iter::successors(Some(first_rules), next_ready_rules).take(VERSIONS_AT_ONCE).collect();
+            core::iter::successors(Some(first_rules), next_ready_rules).take(VERSIONS_PER_STEP_MAX).collect();
         for version in versions {
             let previous_last_index = cx.last_index();
             cx.propose_control_entry(ControlEntry::InForce(version.clone()));
@@ -388,7 +389,7 @@ impl BinaryVersions {
     }
 
     /// Returns the members that are not known to support these rules.
-    fn members_lacking(&self, cx: &Context, next_rules: &RulesInForce) -> Vec<NodeId> {
+    fn members_not_supporting(&self, cx: &Context, next_rules: &RulesInForce) -> Vec<NodeId> {
         let lacks_rules =
             |node: &NodeId| self.rules_of(cx, *node).is_none_or(|rules| !rules.can_activate(next_rules));
         let Some(membership) = cx.membership() else { return Vec::new() };
@@ -396,13 +397,13 @@ impl BinaryVersions {
     }
 
     /// Returns the members for which this leader waits before it raises the version.
-    pub(in crate::node) fn members_without_next_rules(&self, cx: &Context) -> Vec<NodeId> {
+    pub(in crate::node) fn members_blocking_upgrade(&self, cx: &Context) -> Vec<NodeId> {
         let has_version_to_activate = self.deadline(cx).is_some();
         if !has_version_to_activate {
             return Vec::new();
         }
-        match self.next_rules(cx) {
-            NextVersion::Unsupported(next_rules) => self.members_lacking(cx, &next_rules),
+        match self.next_version(cx) {
+            NextVersion::Unsupported(next_rules) => self.members_not_supporting(cx, &next_rules),
             NextVersion::None | NextVersion::Ready(_) => Vec::new(),
         }
     }
@@ -419,10 +420,10 @@ impl BinaryVersions {
         }
         let last_rules = self.last_appended_rules.as_ref().or(cx.cluster_state.rules());
         let has_next_version =
-            last_rules.is_none() || matches!(self.rules_after(cx, last_rules), NextVersion::Ready(_));
-        let is_new_leader = cx
-            .leadership_start
-            .is_some_and(|start| cx.now < start.at + cx.election_timeout_max() * VERSION_WAIT_FACTOR);
+            last_rules.is_none() || matches!(self.next_version_after(cx, last_rules), NextVersion::Ready(_));
+        let is_new_leader = cx.leadership_start.is_some_and(|start| {
+            cx.now < start.at + cx.election_timeout_max() * VERSION_WAIT_ELECTION_TIMEOUTS
+        });
         let may_activate =
             cx.metadata().feature_level() >= MACHINE_VERSIONS || is_raising_initial_feature_level(cx);
         has_next_version && may_activate && is_new_leader
@@ -431,7 +432,7 @@ impl BinaryVersions {
     /// Checks that this binary supports the version that was active when a snapshot was taken.
     pub(in crate::node) fn check_snapshot(&self, snapshot: &raft::Snapshot) -> Result<(), OtherRules> {
         match ClusterState::rules_in(&snapshot.state) {
-            Ok(Some(in_force)) => self.own.check(&in_force),
+            Ok(Some(active_rules)) => self.own.check(&active_rules),
             Ok(None) if snapshot.at != BIRTH => self.own.check_replay(None),
             Ok(None) | Err(_) => Ok(()),
         }
@@ -459,11 +460,11 @@ impl Part for BinaryVersions {
         if !cx.raft.as_ref().is_some_and(Raft::may_change) || !cx.has_applied_voting_decisions() {
             return;
         }
-        match self.next_rules(cx) {
+        match self.next_version(cx) {
             NextVersion::None => {}
             NextVersion::Ready(next_rules) => self.append_versions(cx, next_rules),
             NextVersion::Unsupported(next_rules) => {
-                for node in self.members_lacking(cx, &next_rules) {
+                for node in self.members_not_supporting(cx, &next_rules) {
                     self.request_introduction(cx, node);
                 }
             }

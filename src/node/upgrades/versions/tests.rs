@@ -314,6 +314,9 @@ fn founder_awaits_a_bounded_number_of_introductions() {
     let mut node = start(Durable::default(), Instant::ORIGIN);
     let versions = &mut node.core.state.binary_versions;
     versions.ignored_counts = (4..).take(NODES_MAX - 1).map(|other| (id(other), 1)).collect();
-    assert_eq!([2, 3].map(|other| versions.awaits_introduction(&mut node.core.cx, id(other))), [true, false]);
+    assert_eq!(
+        [2, 3].map(|other| versions.must_drop_until_introduced(&mut node.core.cx, id(other))),
+        [true, false]
+    );
     assert_eq!(versions.ignored_counts.len(), NODES_MAX);
 }
