@@ -1,7 +1,7 @@
-//! Parts of a small world that its copies share.
+//! A copy-on-write pointer with a cached hash, for the state of an exhaustive search.
 //!
-//! A search copies a world for each event that it tries, and then compares the hash of the copy. An event changes few
-//! parts, so the others are neither copied nor hashed again.
+//! The search clones a simulated world for each event that it tries, and then hashes the clone. An event changes few
+//! parts of the world, so the other parts need to be neither copied nor hashed again.
 
 use core::cell::Cell;
 use core::hash::{Hash, Hasher};
@@ -10,47 +10,49 @@ use std::rc::Rc;
 
 use crate::kit::search::explore::Fingerprint;
 
-/// A value that copies share until one of them changes it. It remembers its hash.
+/// A value that clones share until one of them changes it.
 #[derive(Debug)]
-pub struct Shared<T>(Rc<Inner<T>>);
+pub struct Shared<T> {
+    inner: Rc<Inner<T>>,
+}
 
 #[derive(Clone, Debug)]
 struct Inner<T> {
     value: T,
-    /// `None` if the value may have changed since it was hashed.
-    hash: Cell<Option<u64>>,
+    /// `None` if the value was not hashed yet, or may have changed since.
+    cached_fingerprint: Cell<Option<u64>>,
 }
 
 impl<T> Shared<T> {
-    /// Shares a value.
     pub fn new(value: T) -> Shared<T> {
-        Shared(Rc::new(Inner { value, hash: Cell::new(None) }))
+        Shared { inner: Rc::new(Inner { value, cached_fingerprint: Cell::new(None) }) }
     }
 }
 
 impl<T: Clone> Shared<T> {
-    /// Returns the value, or a copy if others share it.
+    /// Returns the value. Clones it if it is still shared.
     pub fn into_inner(self) -> T {
-        Rc::unwrap_or_clone(self.0).value
+        Rc::unwrap_or_clone(self.inner).value
     }
 }
 
 impl<T: Hash> Shared<T> {
-    /// Returns the hash of the value.
+    /// Returns the hash of the value, which is computed at most once after each change.
     pub fn fingerprint(&self) -> u64 {
-        self.0.hash.get().unwrap_or_else(|| {
-            let mut hasher = Fingerprint::default();
-            self.0.value.hash(&mut hasher);
-            let hash = hasher.finish();
-            self.0.hash.set(Some(hash));
-            hash
-        })
+        if let Some(fingerprint) = self.inner.cached_fingerprint.get() {
+            return fingerprint;
+        }
+        let mut hasher = Fingerprint::default();
+        self.inner.value.hash(&mut hasher);
+        let fingerprint = hasher.finish();
+        self.inner.cached_fingerprint.set(Some(fingerprint));
+        fingerprint
     }
 }
 
 impl<T> Clone for Shared<T> {
     fn clone(&self) -> Shared<T> {
-        Shared(Rc::clone(&self.0))
+        Shared { inner: Rc::clone(&self.inner) }
     }
 }
 
@@ -58,14 +60,14 @@ impl<T> Deref for Shared<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        &self.0.value
+        &self.inner.value
     }
 }
 
 impl<T: Clone> DerefMut for Shared<T> {
     fn deref_mut(&mut self) -> &mut T {
-        let inner = Rc::make_mut(&mut self.0);
-        inner.hash = Cell::new(None);
+        let inner = Rc::make_mut(&mut self.inner);
+        inner.cached_fingerprint.set(None);
         &mut inner.value
     }
 }
@@ -81,15 +83,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn write_is_hashed_and_does_not_affect_clones() {
-        let mut first = Shared::new(vec![1]);
-        let copy = first.clone();
-        let before = first.fingerprint();
-        first.push(2);
-        assert_eq!((&*first, &*copy), (&vec![1, 2], &vec![1]));
-        assert_eq!(copy.fingerprint(), before);
-        assert_eq!(first.fingerprint(), Shared::new(vec![1, 2]).fingerprint());
-        assert_ne!(first.fingerprint(), before);
-        assert_eq!((first.into_inner(), copy.into_inner()), (vec![1, 2], vec![1]));
+    fn write_changes_the_fingerprint_and_does_not_affect_clones() {
+        let mut original = Shared::new(vec![1]);
+        let copy = original.clone();
+        let old_fingerprint = original.fingerprint();
+        original.push(2);
+        assert_eq!((&*original, &*copy), (&vec![1, 2], &vec![1]));
+        assert_eq!(copy.fingerprint(), old_fingerprint);
+        assert_eq!(original.fingerprint(), Shared::new(vec![1, 2]).fingerprint());
+        assert_ne!(original.fingerprint(), old_fingerprint);
+        assert_eq!((original.into_inner(), copy.into_inner()), (vec![1, 2], vec![1]));
     }
 }

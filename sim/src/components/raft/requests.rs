@@ -1,4 +1,4 @@
-//! What the caller of a Raft machine may ask of it at any time, and the recovery after the faults.
+//! Random inputs that a Raft machine must handle in any role, and the check for progress after the faults end.
 
 use bytes::Bytes;
 use rivven_cluster::machine::Machine;
@@ -17,7 +17,7 @@ const HEALING_ROUNDS_MAX: usize = 300;
 const STEPS_PER_HEALING_ROUND: usize = 50;
 
 impl Group {
-    /// Passes a drawn input to a member. Its outputs may wait until it has received further inputs.
+    /// Passes a random input to a member, preferably a leader. Its outputs may wait until it has received further inputs.
     pub(super) fn send_random_input(&mut self) {
         let member_count = self.members.len();
         let random_member_index = self.draw_below(member_count);
@@ -25,36 +25,28 @@ impl Group {
             Some(leader_index) if self.rng.chance(1, 2) => leader_index,
             _ => random_member_index,
         };
-        // The highest of these IDs belongs to no member.
-        let peer = node_id(self.rng.between(1, to_u64(member_count) + 2));
+        let non_member_id = to_u64(member_count) + 1;
+        let peer = node_id(self.rng.between(1, non_member_id + 1));
+        let is_joint = self.members[member_index].raft.membership().is_joint();
         match self.draw_below(40) {
-            // A joint membership is brief, so its leader would otherwise hardly ever change. If the guard fails, the
-            // arms below take these numbers.
-            0..=19 if self.members[member_index].raft.membership().is_joint() && self.rng.chance(1, 2) => {
-                self.step_down(member_index)
-            }
+            // A joint membership is brief, so its leader needs extra chances to change.
+            roll if is_joint && roll < 20 && self.rng.chance(1, 2) => self.step_down(member_index),
             0..=7 => {
-                let proposals = (0..self.draw_below(4)).map(|_| self.new_proposal(member_index)).collect();
+                let proposal_count = self.draw_below(4);
+                let proposals = (0..proposal_count).map(|_| self.new_proposal(member_index)).collect();
                 self.handle(member_index, Input::Propose(proposals));
             }
-            8..=12 => {
-                self.last_request_number += 1;
-                let highest_applied_index = self.highest_applied_index();
-                self.members[member_index]
-                    .pending_reads
-                    .insert(self.last_request_number, highest_applied_index);
-                self.handle(member_index, Input::ReadIndex(self.last_request_number));
-            }
-            13..=20 => {
-                let id = Some(self.new_proposal(member_index).id);
-                let change = self.random_mostly_valid_change(member_index);
-                self.handle(member_index, Input::Change { id, change });
-            }
+            8..=12 => self.start_read_index(member_index),
+            13..=20 => self.propose_membership_change(member_index),
+            // An internal entry, for which no client waits.
             21 => self.handle(member_index, Input::Note(Bytes::from_static(b"note"))),
+            // A leadership transfer.
             22 => self.handle(member_index, Input::HandOver(peer)),
             23 => self.step_down(member_index),
             24 => self.handle(member_index, Input::Unreachable(peer)),
+            // The state machine stalls or resumes.
             25..=27 => self.members[member_index].is_stalled = self.rng.chance(1, 4),
+            // A random member is isolated, or the isolation ends.
             28..=30 => self.isolated_member_index = self.rng.chance(1, 3).then_some(random_member_index),
             31..=34 => self.compact(member_index),
             _ => self.transfer_snapshot(member_index),
@@ -75,7 +67,22 @@ impl Group {
         }
     }
 
-    /// Draws a change, preferably one that is valid and leaves the group at its size.
+    fn start_read_index(&mut self, member_index: usize) {
+        self.last_request_number += 1;
+        let read_round = self.last_request_number;
+        let highest_applied_index = self.highest_applied_index();
+        self.members[member_index].pending_reads.insert(read_round, highest_applied_index);
+        self.handle(member_index, Input::ReadIndex(read_round));
+    }
+
+    fn propose_membership_change(&mut self, member_index: usize) {
+        // The change needs only the ID of the proposal, which is registered as a pending request.
+        let request_id = self.new_proposal(member_index).id;
+        let change = self.random_mostly_valid_change(member_index);
+        self.handle(member_index, Input::Change { id: Some(request_id), change });
+    }
+
+    /// Draws a membership change, preferably one that is valid and neither removes nor suspends a member.
     fn random_mostly_valid_change(&mut self, member_index: usize) -> Change {
         loop {
             let change = random_change(&mut self.rng, to_u64(self.members.len()));
@@ -91,7 +98,8 @@ impl Group {
     fn compact(&mut self, member_index: usize) {
         self.drain(member_index);
         let member = &mut self.members[member_index];
-        if member.pending_writes.iter().any(|write| write.snapshot.is_some()) {
+        let is_installing_snapshot = member.pending_writes.iter().any(|write| write.snapshot.is_some());
+        if is_installing_snapshot {
             return;
         }
         let applied_position = member.raft.applied_position();
@@ -106,29 +114,33 @@ impl Group {
         );
     }
 
-    /// Ends the transfer of a snapshot that a member has requested.
+    /// Delivers a member's snapshot to one follower that waits for it, if any, and reports the result to the sender.
     fn transfer_snapshot(&mut self, sender_index: usize) {
         let sender = &mut self.members[sender_index];
         let Some(to) = sender.snapshot_recipients.pop_first() else { return };
         let from = sender.id;
         let term = sender.raft.standing().term;
         let snapshot = sender.disk.snapshot.clone();
-        self.drain(member_index_of(to));
-        let receiver = &mut self.members[member_index_of(to)];
-        let admission = receiver.raft.admit_snapshot(from, term, snapshot.at, &snapshot.membership);
+        let recipient_index = member_index_of(to);
+        self.drain(recipient_index);
+        let recipient = &mut self.members[recipient_index];
+        let admission = recipient.raft.admit_snapshot(from, term, snapshot.at, &snapshot.membership);
         if admission.is_ok() {
-            receiver.applied_index = snapshot.at.index;
-            receiver.unapplied_entries.clear();
-            self.handle(member_index_of(to), Input::Install { from, term, snapshot });
-            self.try_restore_from_image(member_index_of(to));
-            self.drain(member_index_of(to));
+            recipient.applied_index = snapshot.at.index;
+            recipient.unapplied_entries.clear();
+            self.handle(recipient_index, Input::Install { from, term, snapshot });
+            self.try_restore_from_image(recipient_index);
+            self.drain(recipient_index);
             self.marks.add(Mark::Installed, 1);
         }
+        // `SnapshotBehind` means that the follower has already caught up.
         let has_arrived = matches!(admission, Ok(()) | Err(Refusal::SnapshotBehind));
         self.handle(sender_index, Input::SnapshotSent { to, arrived: has_arrived });
     }
 
-    /// Replaces a machine by a copy that is restored from its image, the state that a flight recording begins with.
+    /// Replaces a Raft machine with one that is restored from its image, a copy of its in-memory state.
+    ///
+    /// Does nothing while the member has unpolled outputs or unapplied entries, or after a forged message.
     fn try_restore_from_image(&mut self, member_index: usize) {
         let member = &mut self.members[member_index];
         let Some(image) = member.raft.image() else { return };
@@ -156,6 +168,7 @@ impl Group {
         for round in 0..HEALING_ROUNDS_MAX {
             let member_index = round % self.members.len();
             self.propose(member_index);
+            // Lagging followers get a current snapshot.
             if !self.members[member_index].snapshot_recipients.is_empty() {
                 self.compact(member_index);
             }

@@ -17,75 +17,102 @@ pub(super) const RETRY_WINDOW: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Default)]
 pub(super) struct Log {
+    /// Offset of the first record. After a trim, it may be inside the first batch.
     pub(super) start: Offset,
+    /// Offset after the last record.
     pub(super) end: Offset,
-    /// The batches, each with the time of its append.
-    batches: VecDeque<(Batch, Instant)>,
-    /// Next sequence number of each producer that has written since the log last lost records.
+    batches: VecDeque<AppendedBatch>,
+    /// Next sequence number of each producer that has written since records were last removed from the log.
     pub(super) next_sequences: SortedMap<ProducerId, u64>,
-    /// The lowest timestamp that was ever appended at each offset. A batch may inherit the timestamp of a later batch.
+    /// Lowest timestamp of all batches that ever began at each offset, including truncated ones.
     lowest_timestamps: SortedMap<Offset, WallSeconds>,
+}
+
+#[derive(Clone)]
+struct AppendedBatch {
+    batch: Batch,
+    appended_at: Instant,
 }
 
 impl Log {
     pub(super) fn apply(&mut self, now: Instant, operation: &What) {
         match operation {
-            What::Append(batch) => return self.append(now, batch),
-            What::Committed(_) => return,
-            What::Truncate(end) => {
-                assert!((self.start..self.end).contains(end), "a truncation at {end} is outside the log");
-                self.end = *end;
-                self.batches.retain(|(batch, _)| batch.first.max(self.start) < *end);
-                if let Some((last_batch, _)) = self.batches.back_mut() {
-                    last_batch.count = saturating_u32(end.value() - last_batch.first.value());
-                }
-            }
-            What::Trim(start) => {
-                assert!(self.start < *start && *start <= self.end, "a trim at {start} is outside the log");
-                self.start = *start;
-                self.batches.retain(|(batch, _)| *start < batch.end());
-            }
-            What::Restart(start) => *self = Log { start: *start, end: *start, ..Log::default() },
+            What::Append(batch) => self.append(now, batch),
+            What::Truncate(new_end) => self.truncate(*new_end),
+            What::Trim(new_start) => self.trim(*new_start),
+            What::Restart(new_start) => *self = Log { start: *new_start, end: *new_start, ..Log::default() },
             What::Remove => *self = Log::default(),
+            // The model does not track the high watermark.
+            What::Committed(_) => {}
         }
-        self.next_sequences.clear();
     }
 
     fn append(&mut self, now: Instant, batch: &Batch) {
         assert!(self.is_continued_by(batch), "{batch:?} does not continue the log at {}", self.end);
+        // `is_sound` verifies the checksum.
         assert!(records::is_sound(&batch.records), "{batch:?} is damaged");
         self.end = batch.end();
-        self.batches.push_back((batch.clone(), now));
+        self.batches.push_back(AppendedBatch { batch: batch.clone(), appended_at: now });
         let lowest_timestamp = self.lowest_timestamps.entry(batch.first).or_insert(batch.time);
         *lowest_timestamp = batch.time.min(*lowest_timestamp);
+        // The batch of an idempotent producer has a stamp: the producer's ID and sequence number.
         if let Some(stamp) = batch.stamp {
             self.next_sequences.insert(stamp.producer, stamp.sequence + u64::from(batch.count));
         }
     }
 
+    /// Removes the records from `new_end` on.
+    fn truncate(&mut self, new_end: Offset) {
+        assert!((self.start..self.end).contains(&new_end), "a truncation at {new_end} is outside the log");
+        self.end = new_end;
+        if new_end == self.start {
+            self.batches.clear();
+        } else {
+            self.batches.retain(|appended| appended.batch.first < new_end);
+        }
+        // The new end may be inside the last batch.
+        if let Some(AppendedBatch { batch, .. }) = self.batches.back_mut() {
+            batch.count = saturating_u32(new_end.value() - batch.first.value());
+        }
+        self.next_sequences.clear();
+    }
+
+    /// Removes the records before `new_start`.
+    fn trim(&mut self, new_start: Offset) {
+        assert!(self.start < new_start && new_start <= self.end, "a trim at {new_start} is outside the log");
+        self.start = new_start;
+        self.batches.retain(|appended| new_start < appended.batch.end());
+        self.next_sequences.clear();
+    }
+
+    /// Returns whether `batch` may be appended next.
     pub(super) fn is_continued_by(&self, batch: &Batch) -> bool {
-        let has_valid_count = batch.count > 0 && u64::from(batch.count) <= u64::MAX - self.end.value();
-        let has_valid_epoch =
-            self.batches.back().is_none_or(|(last_batch, _)| last_batch.epoch <= batch.epoch);
+        let overflows_offsets = self.end.value().checked_add(batch.count.into()).is_none();
+        let has_valid_count = batch.count > 0 && !overflows_offsets;
+        let has_valid_epoch = self.batches.back().is_none_or(|last| last.batch.epoch <= batch.epoch);
         batch.first == self.end && has_valid_count && has_valid_epoch
     }
 
-    /// Returns the batch with the record at an offset.
+    /// Returns the batch that contains the record at `offset`.
     pub(super) fn batch_at(&self, offset: Offset) -> Option<&Batch> {
-        let position = self.batches.partition_point(|(batch, _)| batch.end() <= offset);
-        let (batch, _) = self.batches.get(position)?;
+        let position = self.batches.partition_point(|appended| appended.batch.end() <= offset);
+        let batch = &self.batches.get(position)?.batch;
         (batch.first <= offset).then_some(batch)
     }
 
-    /// Checks that retention may delete the batches before `new_start`, if no clock has shown more than `wall_clock_max`.
+    /// Checks that retention may delete the batches before `new_start`.
+    ///
+    /// `wall_clock_max` is the latest time that the node may believe it is.
     pub(super) fn assert_expired(&self, new_start: Offset, now: Instant, wall_clock_max: WallSeconds) {
         let retention = Duration::from_secs(RETENTION_SECONDS.into());
-        for (batch, appended_at) in self.batches.iter().take_while(|(batch, _)| batch.first < new_start) {
-            let may_have_old_timestamp = self
-                .lowest_timestamps
-                .range(batch.first..)
-                .any(|(_, time)| time.plus(retention) < wall_clock_max);
-            let minimum_age = if may_have_old_timestamp { RETRY_WINDOW } else { retention };
+        let deleted_batches = self.batches.iter().take_while(|appended| appended.batch.first < new_start);
+        for AppendedBatch { batch, appended_at } in deleted_batches {
+            // Retention may date a batch by the timestamp of a later batch.
+            let mut possible_timestamps =
+                self.lowest_timestamps.range(batch.first..).map(|(_, timestamp)| timestamp);
+            let may_look_expired =
+                possible_timestamps.any(|timestamp| timestamp.plus(retention) < wall_clock_max);
+            let minimum_age = if may_look_expired { RETRY_WINDOW } else { retention };
             assert!(*appended_at + minimum_age <= now, "{batch:?} has expired early");
         }
     }

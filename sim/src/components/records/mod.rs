@@ -5,11 +5,11 @@
 //!
 //! | Invariant | File |
 //! |---|---|
-//! | The log consists of consecutive, sound batches in ascending epochs. Retention deletes none early. | `log` |
+//! | The log consists of consecutive, intact batches in ascending epochs. Retention deletes none early. | `log` |
 //! | Exactly the invalid batches and the requests beyond a limit are rejected for that reason. | `requests` |
 //! | A request gets one reply. Acknowledged records are durable, and consumed ones committed. | `replies` |
 //! | A follower appends the valid part of a response, and nothing else. | `peer` |
-//! | After the faults, the node accepts batches, and retention empties the log. | this one |
+//! | After the faults, the node accepts batches, and retention empties the log. | `mod.rs` |
 
 mod log;
 mod node;
@@ -35,14 +35,22 @@ use rivven_cluster::time::{Instant, WallSeconds};
 use self::log::{Log, RETENTION_SECONDS, RETRY_WINDOW};
 use super::{MarkCounts, Outcome};
 use crate::cluster::observe::coverage::marks;
-use crate::kit::runtime::choice::pick;
+use crate::kit::runtime::choice;
 use crate::kit::runtime::panics::caught;
 
 const NODE_UNDER_TEST: NodeId = NodeId::new(1).expect("it is not zero");
 const PEER: NodeId = NodeId::new(2).expect("it is not zero");
 const STEP_COUNT: usize = 600;
+/// Number of retention periods that pass after the faults, in which all requests must end and all records must expire.
+const FINAL_RETENTION_PERIODS: usize = 4;
 /// The correct wall-clock time at the start of a run.
 const WALL_START_SECONDS: u32 = 1_000_000;
+/// The time of a wall clock that was never set.
+const UNSET_CLOCK_SECONDS: u32 = 0;
+/// A clock skew just above the 60 s that replicas tolerate.
+const SMALL_SKEW_SECONDS: u32 = 70;
+/// A clock skew far above the retention period.
+const LARGE_SKEW_SECONDS: u32 = 5000;
 
 marks! {
     Acknowledged "a batch was acknowledged",
@@ -54,12 +62,12 @@ marks! {
     Evicted "a partition evicted its oldest producer",
 }
 
-/// Runs one seed, and prints what happens if asked to.
+/// Runs one seed. With `verbose`, prints each event.
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut world = World::new(Seed::new(seed).stream("records", 0), verbose);
     let violation = caught(|| world.run()).err();
-    Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
+    Outcome { marks: world.marks.including(Mark::ALL), violation, ..Outcome::default() }
 }
 
 struct World {
@@ -68,9 +76,9 @@ struct World {
     /// How often each rare situation has occurred.
     marks: MarkCounts,
     now: Instant,
-    /// The system clock.
+    /// The node's wall clock, which may jump.
     wall_clock: WallSeconds,
-    /// The highest time that the system clock has shown, plus the time that has passed since then.
+    /// The highest time that the wall clock has shown, plus the time that has passed since then.
     wall_clock_max: WallSeconds,
     metadata: Metadata,
     /// Index of the last metadata command.
@@ -79,7 +87,7 @@ struct World {
     /// Changes of the ISR that the node has proposed, and that are not applied yet.
     isr_proposals: Vec<Alteration>,
     settings: Settings,
-    /// Whether the cluster has an ID, so that it accepts opaque batches.
+    /// Whether the cluster has an ID. Only then does it accept opaque batches, whose encoding the application chooses.
     has_cluster_id: bool,
     /// The machine under test.
     replicas: Replicas,
@@ -101,7 +109,7 @@ struct World {
 /// A write in progress.
 struct PendingWrite {
     changes: Vec<Change>,
-    /// The notifications for the replicas when the write completes.
+    /// The log offsets that the write covers. They are reported to the replicas as durable when it completes.
     checkpoints: Marks,
     /// The log that is durable once the write completes.
     log: Log,
@@ -118,6 +126,7 @@ struct PendingRead {
 impl World {
     fn new(mut rng: Stream, verbose: bool) -> World {
         let settings = Settings {
+            // The cache of recent records holds at most a few batches, so that many reads go to the disk.
             tail_bytes: to_usize(rng.below(3) * 500),
             answer_bytes: to_usize(rng.between(1, 400)),
             batch_bytes_max: to_usize(rng.between(50, 100)),
@@ -135,6 +144,7 @@ impl World {
             wall_clock_max: WallSeconds(WALL_START_SECONDS),
             metadata: Metadata::default(),
             metadata_index: LogIndex::new(1),
+            // `create_topic` sets the ID of the topic.
             partition: PartitionId { topic: TopicId::new(0), number: 0 },
             isr_proposals: Vec::new(),
             settings,
@@ -154,7 +164,7 @@ impl World {
         self.register(PEER);
         self.register_running_process();
         self.create_topic();
-        // A busy node handles many inputs before it gets to a partition.
+        // Replicas defer work until `settle` is called, and a busy node handles many inputs before it calls that.
         let mean_steps_between_settles = self.pick(&[1, 2, 30]);
         for _ in 0..STEP_COUNT {
             self.step();
@@ -164,18 +174,15 @@ impl World {
             self.drain();
             self.replicas.assert_invariants();
         }
-        // Without faults, all requests must get their replies, and all records must expire.
+        // The faults end here.
         self.elect(NODE_UNDER_TEST);
-        for _ in 0..4 {
+        for _ in 0..FINAL_RETENTION_PERIODS {
             self.complete_pending_work();
             self.advance_seconds(RETENTION_SECONDS.into());
         }
-        assert!(
-            self.pending_requests.is_empty(),
-            "these requests have no reply: {:?}",
-            self.pending_requests
-        );
-        if self.replica().view().retention.seconds.is_some() {
+        self.assert_all_requests_answered();
+        let has_time_retention = self.replica().view().retention.seconds.is_some();
+        if has_time_retention {
             assert_eq!(self.log.start, self.log.end, "records have not expired");
         }
         self.flood_with_producers();
@@ -185,7 +192,7 @@ impl World {
         match self.rng.below(200) {
             0..35 => self.produce(),
             35..60 => self.consume(),
-            60..105 if self.replica().leads().is_some() => self.send_fetch_to_node(),
+            60..105 if self.is_leader() => self.send_fetch_to_node(),
             60..105 => self.respond_to_fetch(),
             105..117 => self.complete_random_read(),
             117..137 => {
@@ -204,17 +211,18 @@ impl World {
         }
     }
 
-    /// Sets the system clock to the correct time, to an earlier or a later time, or to zero.
+    /// Sets the wall clock to the correct time, to an earlier or a later time, or to that of a clock that was never set.
     fn jump_wall_clock(&mut self) {
-        let WallSeconds(correct_seconds) =
-            WallSeconds(WALL_START_SECONDS).plus(self.now.saturating_since(Instant::ORIGIN));
-        self.wall_clock = WallSeconds(self.pick(&[
-            0,
-            correct_seconds - 5000,
-            correct_seconds - 70,
+        let elapsed = self.now.saturating_since(Instant::ORIGIN);
+        let WallSeconds(correct_seconds) = WallSeconds(WALL_START_SECONDS).plus(elapsed);
+        let new_seconds = self.pick(&[
+            UNSET_CLOCK_SECONDS,
+            correct_seconds - LARGE_SKEW_SECONDS,
+            correct_seconds - SMALL_SKEW_SECONDS,
             correct_seconds,
-            correct_seconds + 5000,
-        ]));
+            correct_seconds + LARGE_SKEW_SECONDS,
+        ]);
+        self.wall_clock = WallSeconds(new_seconds);
         // No time passes, but the replicas learn of the new wall clock.
         self.advance_seconds(0);
     }
@@ -234,8 +242,21 @@ impl World {
         self.replicas.replica(self.partition).expect("the node hosts the partition")
     }
 
+    /// Returns whether the node under test considers itself the leader.
+    fn is_leader(&self) -> bool {
+        self.replica().leads().is_some()
+    }
+
+    fn assert_all_requests_answered(&self) {
+        assert!(
+            self.pending_requests.is_empty(),
+            "these requests have no reply: {:?}",
+            self.pending_requests
+        );
+    }
+
     fn pick<T: Copy>(&mut self, items: &[T]) -> T {
-        *pick(&mut self.rng, items)
+        *choice::pick(&mut self.rng, items)
     }
 
     fn print_event(&self, event: &dyn core::fmt::Debug) {

@@ -6,7 +6,7 @@ use rivven_cluster::id::{BootId, ClusterId, NodeEpoch, NodeId, Token};
 use rivven_cluster::partition::log::What;
 use rivven_cluster::partition::metadata::command::Registration;
 use rivven_cluster::partition::metadata::{
-    Command, Election, FenceReason, Outcome, Recovery, Refusal, TopicSpec,
+    Command, Election, FenceReason, NodeRecord, Outcome, Recovery, Refusal, TopicSpec,
 };
 use rivven_cluster::partition::replicas::Replicas;
 use rivven_cluster::partition::replicas::io::Output;
@@ -16,6 +16,9 @@ use super::log::RETENTION_SECONDS;
 use super::{NODE_UNDER_TEST, PEER, PendingRead, PendingWrite, World};
 use crate::kit::runtime::choice::below;
 
+/// Feature levels of a registering process: one without pipelined fetches, and one with them.
+const FEATURE_LEVELS: [u16; 2] = [1, 6];
+
 impl World {
     /// Carries out and checks all outputs, and returns them.
     pub(super) fn drain(&mut self) -> Vec<Output> {
@@ -24,12 +27,13 @@ impl World {
             self.print_event(output);
             match output {
                 Output::Change(change) => {
-                    if let What::Trim(start) = change.what
-                        && self.replica().leads().is_some()
+                    // A leader trims its log only for retention, whereas a follower copies its leader's log start.
+                    if let What::Trim(new_start) = change.what
+                        && self.is_leader()
                     {
                         let retention = self.replica().view().retention;
                         assert!(retention.seconds.is_some(), "records expire despite unlimited retention");
-                        self.log.assert_expired(start, self.now, self.wall_clock_max);
+                        self.log.assert_expired(new_start, self.now, self.wall_clock_max);
                     }
                     self.log.apply(self.now, &change.what);
                     self.unwritten_changes.push(change.clone());
@@ -38,6 +42,7 @@ impl World {
                 Output::Propose(alterations) => self.isr_proposals.extend_from_slice(alterations),
                 Output::Reply { request, answer } => self.check_reply(*request, answer),
                 Output::Read { id, read } => {
+                    // The disk executes a read either when it is submitted or when it completes.
                     let is_executed_now = self.rng.chance(1, 2);
                     let result = if is_executed_now { Some(self.disk.read(read)) } else { None };
                     self.pending_reads.push(PendingRead { id: *id, read: *read, result });
@@ -50,14 +55,14 @@ impl World {
     /// Lets the replicas do their deferred work. They must have none if they claim to be settled.
     pub(super) fn settle(&mut self) {
         let claimed_to_be_settled = self.replicas.is_settled();
-        let earlier_outputs = self.drain();
+        let mut output_count = self.drain().len();
         self.replicas.settle(self.now);
-        let output_count = earlier_outputs.len() + self.drain().len();
+        output_count += self.drain().len();
         assert!(!claimed_to_be_settled || output_count == 0, "settled replicas had {output_count} outputs");
         assert!(self.replicas.is_settled(), "work is left after settling");
     }
 
-    /// Completes the write in progress, and begins the next one.
+    /// Completes the write in progress, if any, and begins one with all unwritten changes.
     pub(super) fn complete_write_and_begin_next(&mut self) {
         if let Some(PendingWrite { changes, checkpoints, log }) = self.pending_write.take() {
             self.print_event(&checkpoints);
@@ -89,7 +94,8 @@ impl World {
     /// Completes all pending writes, reads and proposals.
     pub(super) fn complete_pending_work(&mut self) {
         // Each round completes one read. The extra rounds are for the writes and proposals that follow.
-        let round_count = self.pending_reads.len() + 3;
+        const EXTRA_ROUNDS: usize = 3;
+        let round_count = self.pending_reads.len() + EXTRA_ROUNDS;
         for _ in 0..round_count {
             self.settle();
             self.complete_write_and_begin_next();
@@ -104,13 +110,10 @@ impl World {
         let node_epoch = self.register(NODE_UNDER_TEST);
         self.pass_metadata_to_replicas();
         assert_eq!(self.replica().leader(), None, "a superseded process takes part");
+        // The old process stops its replicas, which fails all pending requests.
         self.replicas.abandon();
         self.drain();
-        assert!(
-            self.pending_requests.is_empty(),
-            "these requests have no reply: {:?}",
-            self.pending_requests
-        );
+        self.assert_all_requests_answered();
         self.unwritten_changes.clear();
         self.pending_reads.clear();
         self.pending_write = None;
@@ -119,14 +122,16 @@ impl World {
         self.enter_node_epoch(node_epoch);
     }
 
-    /// Registers the running process again, which gives it a new node epoch.
+    /// Gives the running process a new node epoch, without a restart.
     pub(super) fn register_running_process(&mut self) {
         let node_epoch = self.register(NODE_UNDER_TEST);
         self.enter_node_epoch(node_epoch);
     }
 
+    /// Passes the node epoch of a new registration to the replicas, with the current metadata.
     fn enter_node_epoch(&mut self, node_epoch: NodeEpoch) {
-        self.replicas.note_cluster(self.has_cluster_id.then(|| ClusterId::new(1)));
+        let cluster_id = self.has_cluster_id.then(|| ClusterId::new(1));
+        self.replicas.note_cluster(cluster_id);
         let hosted_partitions = self.replicas.begin(node_epoch, &self.metadata);
         self.replicas.observe(self.now, &self.metadata, &hosted_partitions);
     }
@@ -138,15 +143,15 @@ impl World {
             self.fence(node);
         }
         let address = format!("node{node}:1").parse().expect("the address is valid");
-        let registration =
-            Registration::new(node, Token::new(1), BootId::new(self.metadata_index.value()), address);
-        let feature_level = self.pick(&[1, 6]);
-        self.apply_metadata(&Command::RegisterNode(Registration {
+        // The node keeps its disk, and the metadata index serves as a boot ID that always increases.
+        let disk_token = Token::new(1);
+        let boot_id = BootId::new(self.metadata_index.value());
+        let registration = Registration {
             known: previous_epoch,
-            features: feature_level,
-            ..registration
-        }))
-        .expect("the node is fenced");
+            features: self.pick(&FEATURE_LEVELS),
+            ..Registration::new(node, disk_token, boot_id, address)
+        };
+        self.apply_metadata(&Command::RegisterNode(registration)).expect("the node is fenced");
         self.unfence(node);
         self.node_epoch(node)
     }
@@ -156,24 +161,17 @@ impl World {
     }
 
     fn fence(&mut self, node: NodeId) {
-        let node_metadata = self.metadata.node(node).expect("the node is registered");
-        let command = Command::FenceNode {
-            node,
-            epoch: node_metadata.epoch,
-            seen: node_metadata.changed,
-            reason: FenceReason::Dead,
-        };
+        let NodeRecord { epoch, changed: last_change_index, .. } =
+            *self.metadata.node(node).expect("the node is registered");
+        let command = Command::FenceNode { node, epoch, seen: last_change_index, reason: FenceReason::Dead };
         self.apply_metadata(&command).expect("the command names the current session");
     }
 
     fn unfence(&mut self, node: NodeId) {
-        let node_metadata = self.metadata.node(node).expect("the node is registered");
-        let command = Command::UnfenceNode {
-            node,
-            epoch: node_metadata.epoch,
-            seen: node_metadata.changed,
-            applied: node_metadata.changed,
-        };
+        let NodeRecord { epoch, changed: last_change_index, .. } =
+            *self.metadata.node(node).expect("the node is registered");
+        let command =
+            Command::UnfenceNode { node, epoch, seen: last_change_index, applied: last_change_index };
         self.apply_metadata(&command).expect("the command names the current session");
     }
 
@@ -181,6 +179,7 @@ impl World {
     pub(super) fn elect(&mut self, leader: NodeId) {
         let other_node = if leader == NODE_UNDER_TEST { PEER } else { NODE_UNDER_TEST };
         let stale_metadata = self.metadata.clone();
+        // Fencing the other node leaves the partition with the desired leader, or with none.
         self.fence(other_node);
         let partition_metadata = self.metadata.partition(self.partition).expect("the topic exists");
         if partition_metadata.leader.is_none() {
@@ -217,7 +216,9 @@ impl World {
             recovery: Recovery::Unclean,
             retention,
         };
-        let assignments = vec![self.pick(&[[NODE_UNDER_TEST, PEER], [PEER, NODE_UNDER_TEST]]).to_vec()];
+        // The first replica is the initial leader.
+        let replica_nodes = self.pick(&[[NODE_UNDER_TEST, PEER], [PEER, NODE_UNDER_TEST]]);
+        let assignments = vec![replica_nodes.to_vec()];
         let outcome = self.apply_metadata(&Command::CreateTopic { spec, assignments });
         let Ok(Outcome::Created(topic)) = outcome else { panic!("no topic was created: {outcome:?}") };
         self.partition.topic = topic;
@@ -233,11 +234,7 @@ impl World {
             self.pass_metadata_to_replicas();
         }
         self.complete_pending_work();
-        assert!(
-            self.pending_requests.is_empty(),
-            "these requests have no reply: {:?}",
-            self.pending_requests
-        );
+        self.assert_all_requests_answered();
         assert!(self.disk.stored().is_empty(), "the log of a deleted topic remains");
         self.create_topic();
     }
@@ -245,11 +242,10 @@ impl World {
     fn apply_metadata(&mut self, command: &Command) -> Result<Outcome, Refusal> {
         self.print_event(command);
         self.metadata_index = self.metadata_index.next();
-        let (result, _) = self.metadata.apply(self.metadata_index, command);
+        let (result, _deltas) = self.metadata.apply(self.metadata_index, command);
         result
     }
 
-    /// Passes the current metadata to the replicas.
     fn pass_metadata_to_replicas(&mut self) {
         self.replicas.observe(self.now, &self.metadata, &BTreeSet::from([self.partition]));
     }

@@ -10,35 +10,39 @@ use rivven_cluster::partition::replicas::io::{
     Consume, Output, PartitionRequest, PartitionRequestError, Produce,
 };
 use rivven_cluster::primitives::{to_u64, to_usize};
+use rivven_cluster::time::WallSeconds;
 
-use super::{Mark, NODE_UNDER_TEST, World};
+use super::{Mark, NODE_UNDER_TEST, UNSET_CLOCK_SECONDS, World};
+use crate::kit::runtime::choice::below;
 
 /// Number of producers that a partition is documented to remember.
 const PRODUCERS_MAX: u64 = 4096;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Number of the format of the opaque batches.
+/// Format ID of the opaque batches, whose encoding the application chooses.
 const OPAQUE_FORMAT: u8 = 1;
 /// Length of the checksum with which encoded records begin.
 const CHECKSUM_BYTES: usize = 8;
 
+pub(super) struct EncodedRecords {
+    pub(super) count: u32,
+    pub(super) records: Bytes,
+}
+
 impl World {
+    /// Sends a random produce request, and checks whether it is appended or rejected.
     pub(super) fn produce(&mut self) {
         let produce = self.random_produce();
         let is_valid = self.is_valid_produce(&produce);
         let waiting_producer_count = self.pending_requests.len() - self.waiting_consumer_count();
         let is_at_limit = waiting_producer_count >= self.settings.waiting_max;
-        let is_in_sequence = produce.stamp.is_none_or(|stamp| {
-            self.log
-                .next_sequences
-                .get(&stamp.producer)
-                .is_none_or(|next_sequence| *next_sequence == stamp.sequence)
-        });
+        let is_in_sequence = self.is_in_sequence(&produce);
         let log_end_before = self.log.end;
         let error = self.send_request(PartitionRequest::Produce(produce));
         if let Some(batch) = self.log.batch_at(log_end_before) {
             assert_eq!(error, None, "a rejected batch was appended");
             assert!(is_in_sequence, "{batch:?} is out of sequence");
-            assert_ne!(batch.time.0, 0, "a batch has the time of a clock that was never set");
+            let WallSeconds(timestamp) = batch.time;
+            assert_ne!(timestamp, UNSET_CLOCK_SECONDS, "a batch has the time of a clock that was never set");
         }
         let is_rejected_as_invalid = matches!(
             error,
@@ -49,20 +53,30 @@ impl World {
             )
         );
         assert_eq!(is_rejected_as_invalid, !is_valid, "the validation of a batch ended with {error:?}");
-        self.marks.add(Mark::Invalid, u64::from(!is_valid));
-        self.check_backpressure(is_valid && is_at_limit, error.as_ref());
+        self.marks.add_if(Mark::Invalid, !is_valid);
+        let expects_busy = is_valid && is_at_limit;
+        self.check_backpressure(expects_busy, error.as_ref());
+    }
+
+    /// Returns `false` if the model knows the producer of a batch, and expects another sequence number.
+    fn is_in_sequence(&self, produce: &Produce) -> bool {
+        // A stamp is the ID and the sequence number of an idempotent producer.
+        let Some(stamp) = produce.stamp else { return true };
+        let Some(next_sequence) = self.log.next_sequences.get(&stamp.producer) else { return true };
+        *next_sequence == stamp.sequence
     }
 
     fn random_produce(&mut self) -> Produce {
-        let (count, records) = self.random_records();
-        let mut produce =
-            Produce { acks: Acks::All, timeout: REQUEST_TIMEOUT, count, stamp: self.random_stamp(), records };
+        let EncodedRecords { count, records } = self.random_records();
+        let stamp = self.random_stamp();
+        let mut produce = Produce { acks: Acks::All, timeout: REQUEST_TIMEOUT, count, stamp, records };
         if self.rng.chance(1, 4) {
             produce.acks = self.pick(&[Acks::None, Acks::Leader]);
         }
         if self.rng.chance(1, 8) {
             produce.records = OpaqueBatch::new(OPAQUE_FORMAT, count, produce.records).encode();
         }
+        // Three requests in twenty get a defect.
         match self.rng.below(20) {
             0 => produce.count = self.pick(&[0, count - 1, count + 1, u32::MAX]),
             1 => produce.records = self.flip_bit(&produce.records),
@@ -73,8 +87,8 @@ impl World {
     }
 
     fn truncate_with_valid_checksum(&mut self, encoded: &[u8]) -> Bytes {
-        let end = to_usize(self.rng.between(to_u64(CHECKSUM_BYTES), to_u64(encoded.len())));
-        let body = &encoded[CHECKSUM_BYTES..end];
+        let truncated_length = to_usize(self.rng.between(to_u64(CHECKSUM_BYTES), to_u64(encoded.len())));
+        let body = &encoded[CHECKSUM_BYTES..truncated_length];
         [&records::checksum(body).to_le_bytes(), body].concat().into()
     }
 
@@ -82,22 +96,24 @@ impl World {
     fn is_valid_produce(&self, produce: &Produce) -> bool {
         let is_readable = match OpaqueBatch::decode(&produce.records) {
             Ok(Some(batch)) => self.has_cluster_id && batch.count == produce.count,
+            // Any other batch must consist of plain records in their canonical encoding.
             Ok(None) | Err(_) => records::decode(&produce.records, produce.count)
                 .is_ok_and(|decoded_records| records::encode(&decoded_records) == produce.records),
         };
         let has_valid_size = produce.count > 0 && produce.records.len() <= self.settings.batch_bytes_max;
+        // An idempotent producer must use `Acks::All`. Otherwise, it gets `StampWithoutAll`.
         let has_valid_acks = produce.stamp.is_none() || produce.acks == Acks::All;
         is_readable && has_valid_size && has_valid_acks
     }
 
-    /// Draws up to three records, and returns their count and their encoding.
-    pub(super) fn random_records(&mut self) -> (u32, Bytes) {
+    pub(super) fn random_records(&mut self) -> EncodedRecords {
         let count = self.pick(&[1, 2, 3]);
         let random_record = |_| Record {
             key: self.rng.chance(1, 2).then(|| Bytes::from("key")),
             value: Bytes::copy_from_slice(&self.rng.draw().to_le_bytes()),
         };
-        (count, records::encode(&Vec::from_iter((0..count).map(random_record))))
+        let plain_records: Vec<Record> = (0..count).map(random_record).collect();
+        EncodedRecords { count, records: records::encode(&plain_records) }
     }
 
     /// Draws a producer with a sequence number near its next one, or `None` for a producer that is not idempotent.
@@ -108,21 +124,30 @@ impl World {
         self.rng.chance(1, 2).then_some(Stamp { producer, sequence })
     }
 
-    /// Flips one bit, which each decoder must notice.
+    /// Returns a copy with one flipped bit, and checks that both decoders reject it.
     pub(super) fn flip_bit(&mut self, intact: &[u8]) -> Bytes {
         let mut bytes = intact.to_vec();
-        bytes[to_usize(self.rng.below(to_u64(intact.len())))] ^= 1 << self.rng.below(8);
+        let bit_mask: u8 = 1 << self.rng.below(8);
+        let position = below(&mut self.rng, intact.len());
+        bytes[position] ^= bit_mask;
         let damaged = Bytes::from(bytes);
-        assert_eq!(records::decode(&damaged, 1), Err(RecordsError::Checksum), "damaged records were decoded");
+        let any_record_count = 1;
+        assert_eq!(
+            records::decode(&damaged, any_record_count),
+            Err(RecordsError::Checksum),
+            "damaged records were decoded"
+        );
         assert_eq!(OpaqueBatch::decode(&damaged), Err(RecordsError::Checksum), "a damaged batch was decoded");
         damaged
     }
 
+    /// Sends a random consume request, and checks whether it is rejected as busy.
     pub(super) fn consume(&mut self) {
         let consume = Consume {
             from: self.random_offset_near_log(),
             bytes: self.pick(&[0, 100, u32::MAX]),
             wait: self.pick(&[Duration::ZERO, REQUEST_TIMEOUT, Duration::MAX]),
+            // Whether a follower may serve the read.
             from_anybody: self.rng.chance(3, 4),
         };
         let is_at_limit =
@@ -144,14 +169,16 @@ impl World {
             expects_busy,
             "a limit was misjudged: {error:?}"
         );
-        self.marks.add(Mark::Busy, u64::from(expects_busy));
+        self.marks.add_if(Mark::Busy, expects_busy);
     }
 
-    /// Lets new producers write to a new topic. In a few runs, there are more of them than a partition remembers.
+    /// Lets new producers write to a new topic, and checks that the partition remembers the latest [`PRODUCERS_MAX`] of them.
     pub(super) fn flood_with_producers(&mut self) {
         self.replace_topic();
         self.elect(NODE_UNDER_TEST);
-        let producer_count = if self.rng.chance(1, 60) { PRODUCERS_MAX + 2 } else { 2 };
+        // Only a few runs exceed the limit, because that is slow.
+        let exceeds_limit = self.rng.chance(1, 60);
+        let producer_count = if exceeds_limit { PRODUCERS_MAX + 2 } else { 2 };
         let first_stamp_of = |producer| Stamp { producer: ProducerId::new(producer), sequence: 0 };
         for producer in 0..producer_count {
             let records = records::encode(&[Record::default()]);
@@ -178,7 +205,7 @@ impl World {
                 is_among_latest,
                 "memory of producer {producer}"
             );
-            self.marks.add(Mark::Evicted, u64::from(!is_among_latest));
+            self.marks.add_if(Mark::Evicted, !is_among_latest);
         }
     }
 
@@ -188,11 +215,11 @@ impl World {
         self.last_request_id = self.last_request_id.next();
         self.print_event(&(self.last_request_id, &partition_request));
         self.pending_requests.insert(self.last_request_id, partition_request.clone());
-        let leader_epoch = None;
+        let required_leader_epoch = None;
         self.replicas.handle_ask(
             self.now,
             self.last_request_id,
-            (self.partition, leader_epoch),
+            (self.partition, required_leader_epoch),
             partition_request,
         );
         for output in self.drain() {

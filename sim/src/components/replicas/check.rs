@@ -1,21 +1,22 @@
 //! What must hold after every step (the invariants of Kafka's replication, KIP-101, KIP-966).
 
 use rivven_cluster::id::NodeId;
-use rivven_cluster::partition::replica::Replica;
 
-use super::host::Log;
+use super::host::{Host, Log, host_index_of};
 use super::marks::Mark;
-use super::step::host_index_of;
 use super::world::World;
 
 impl World {
-    /// Records what the leader has committed, which is everything before `high_watermark`, and checks that it never changes.
+    /// Remembers the records before a leader's new high watermark, and checks that no committed record changes.
     pub(super) fn handle_committed(&mut self, host_index: usize, high_watermark: u64) {
-        let log = &self.hosts[host_index].log;
+        let host = &self.hosts[host_index];
+        let log = &host.log;
         assert!(high_watermark <= log.end(), "what is committed is in the log");
-        self.check_isr_has_fetched(host_index);
-        let leader_epoch = self.hosts[host_index].replica.as_ref().and_then(Replica::leads);
-        if leader_epoch.is_some_and(|epoch| epoch < self.last_unclean_epoch) {
+        check_isr_has_fetched(host);
+        // A leader from before an unclean election may commit records that are lost.
+        if let Some(leader_epoch) = host.leader_epoch()
+            && leader_epoch < self.last_unclean_epoch
+        {
             return;
         }
         for offset in log.start..high_watermark {
@@ -39,56 +40,46 @@ impl World {
         for host in &self.hosts {
             let Some(replica) = &host.replica else { continue };
             replica.assert_invariants();
-            let log = replica.log();
-            assert_eq!((log.start.value(), log.end.value()), (host.log.start, host.log.end()));
-            for offset in host.log.start..replica.high_watermark().value() {
-                let stored_record = host.log.record_at(offset);
-                let committed_record = self.committed_records.get(&offset).copied();
-                if stored_record.is_some_and(|record| record.epoch < self.last_unclean_epoch) {
-                    continue;
-                }
-                assert_eq!(
-                    stored_record, committed_record,
-                    "node {} says that offset {offset} is committed",
-                    host.node
-                );
-            }
+            let extent = replica.log();
+            assert_eq!((extent.start.value(), extent.end.value()), (host.log.start, host.log.end()));
+            self.check_high_watermark(host, replica.high_watermark().value());
         }
     }
 
-    /// Checks that a leader whose high watermark advances has had a fetch from each replica in sync, in its present epoch.
-    fn check_isr_has_fetched(&self, host_index: usize) {
-        let host_index = &self.hosts[host_index];
-        let Some(replica) = &host_index.replica else { return };
-        let Some(epoch) = replica.leads() else { return };
-        for node in replica.view().partition.in_sync.iter().filter(|node| **node != host_index.node) {
+    /// Checks that the records before a replica's high watermark are committed, unless they predate an unclean election.
+    fn check_high_watermark(&self, host: &Host, high_watermark: u64) {
+        for offset in host.log.start..high_watermark {
+            let stored_record = host.log.record_at(offset);
+            let committed_record = self.committed_records.get(&offset).copied();
+            if stored_record.is_some_and(|record| record.epoch < self.last_unclean_epoch) {
+                continue;
+            }
             assert_eq!(
-                host_index.answered_fetch_epochs.get(node),
-                Some(&epoch),
-                "node {node} counts without a fetch"
+                stored_record, committed_record,
+                "node {} says that offset {offset} is committed",
+                host.node
             );
         }
     }
 
-    /// Checks that the end that the present leader reports to consumers covers all committed records (KIP-207).
+    /// Checks that the latest offset that the current leader reports to consumers covers all committed records (KIP-207).
     fn check_latest_offset(&self) {
         let Some(leader) = self.partition_metadata().leader else { return };
         let Some(replica) = &self.hosts[host_index_of(leader)].replica else { return };
         if replica.leads() == Some(self.partition_metadata().leader_epoch)
             && let Ok(latest_offset) = replica.latest()
-            && let Some(last_committed) = self.committed_records.keys().last()
+            && let Some(last_committed_offset) = self.committed_records.keys().last()
         {
             assert!(
-                *last_committed < latest_offset.value(),
-                "the log ends at {latest_offset}, although offset {last_committed} is committed"
+                *last_committed_offset < latest_offset.value(),
+                "the log ends at {latest_offset}, although offset {last_committed_offset} is committed"
             );
         }
     }
 
-    /// Checks that each epoch has at most one leader.
     fn check_one_leader_per_epoch(&mut self) {
         for host in &self.hosts {
-            let Some(epoch) = host.replica.as_ref().and_then(|replica| replica.leads()) else { continue };
+            let Some(epoch) = host.leader_epoch() else { continue };
             let leader = *self.leaders_by_epoch.entry(epoch).or_insert(host.node);
             assert_eq!(leader, host.node, "two nodes lead in epoch {epoch}");
         }
@@ -100,15 +91,15 @@ impl World {
         let partition = self.partition_metadata();
         for node in partition.in_sync.iter().chain(&partition.eligible) {
             let host = &self.hosts[host_index_of(*node)];
-            let is_registered_disk =
-                self.metadata.node(*node).map(|node_metadata| node_metadata.token.value())
-                    == Some(host.disk_token);
-            if is_registered_disk {
+            let registered_disk_token =
+                self.metadata.node(*node).map(|node_metadata| node_metadata.token.value());
+            if registered_disk_token == Some(host.disk_token) {
                 self.check_has_committed_records(*node);
             }
         }
     }
 
+    /// Checks that each committed record is on a node's disk, unless retention has deleted it.
     fn check_has_committed_records(&self, node: NodeId) {
         let synced_log = &self.hosts[host_index_of(node)].synced_log;
         for (offset, record) in self.committed_records.range(..synced_log.start) {
@@ -130,11 +121,22 @@ impl World {
     /// Checks the log matching property: if two logs have a record of the same epoch at the same offset, they are
     /// equal up to there.
     pub(super) fn check_logs_match(&self) {
-        for (position, host) in self.hosts.iter().enumerate() {
-            for other in &self.hosts[position + 1..] {
-                check_common_prefix(&host.log, &other.log);
+        for (host_index, host) in self.hosts.iter().enumerate() {
+            for other_host in &self.hosts[host_index + 1..] {
+                check_common_prefix(&host.log, &other_host.log);
             }
         }
+    }
+}
+
+/// Checks that a leader whose high watermark advances has answered a fetch of each follower in the ISR, in its current epoch.
+fn check_isr_has_fetched(host: &Host) {
+    let Some(replica) = &host.replica else { return };
+    let Some(leader_epoch) = replica.leads() else { return };
+    let followers = replica.view().partition.in_sync.iter().filter(|node| **node != host.node);
+    for follower in followers {
+        let fetch_epoch = host.answered_fetch_epochs.get(follower);
+        assert_eq!(fetch_epoch, Some(&leader_epoch), "node {follower} counts without a fetch");
     }
 }
 

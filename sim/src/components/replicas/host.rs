@@ -17,6 +17,7 @@ use rivven_cluster::time::WallSeconds;
 pub(super) struct Record {
     /// The leader epoch in which it was written.
     pub(super) epoch: LeaderEpoch,
+    /// The payload, which is unique in a run and thus identifies the record.
     pub(super) value: u64,
 }
 
@@ -39,27 +40,32 @@ pub(super) struct Log {
 }
 
 impl Log {
+    /// Returns the offset after the last record.
     pub(super) fn end(&self) -> u64 {
         self.start + to_u64(self.records.len())
     }
 
     pub(super) fn record_at(&self, offset: u64) -> Option<Record> {
-        let position = to_usize(offset.checked_sub(self.start)?);
-        self.records.get(position).copied()
+        if offset < self.start {
+            return None;
+        }
+        self.records.get(to_usize(offset - self.start)).copied()
     }
 
     pub(super) fn append(&mut self, batch: &Batch) {
         assert_eq!(batch.first.value(), self.end(), "records come at the end of the log");
-        let values = values_of(&batch.records);
+        let values = decode_values(&batch.records);
         self.records.extend(values.map(|value| Record { epoch: batch.epoch, value }));
         assert_eq!(batch.end().value(), self.end(), "a batch has as many records as it says");
     }
 
+    /// Removes the records from `new_end` on.
     pub(super) fn truncate(&mut self, new_end: u64) {
         let kept_count = new_end.saturating_sub(self.start);
         self.records.truncate(to_usize(kept_count));
     }
 
+    /// Removes the records before `new_start`.
     pub(super) fn trim(&mut self, new_start: u64) {
         let trimmed_count = new_start.saturating_sub(self.start);
         self.records.drain(..to_usize(trimmed_count));
@@ -70,8 +76,8 @@ impl Log {
     pub(super) fn read(&self, first_offset: u64, records_max: usize) -> Vec<Batch> {
         let mut batches: Vec<Batch> = Vec::new();
         let first_position = to_usize(first_offset - self.start);
-        for (record, offset) in self.records.iter().skip(first_position).take(records_max).zip(first_offset..)
-        {
+        let records = self.records.iter().skip(first_position).take(records_max);
+        for (offset, record) in (first_offset..).zip(records) {
             let bytes = record.value.to_le_bytes();
             match batches.last_mut() {
                 Some(batch) if batch.epoch == record.epoch => {
@@ -91,25 +97,26 @@ impl Log {
         batches
     }
 
+    /// Returns the start offset of each leader epoch in the log.
     fn epochs(&self) -> Epochs {
         let mut epochs = Epochs::default();
-        for (record, offset) in self.records.iter().zip(self.start..) {
+        for (offset, record) in (self.start..).zip(&self.records) {
             epochs.begin(record.epoch, Offset::new(offset));
         }
         epochs
     }
 }
 
-/// Returns the values of the records in a batch.
-fn values_of(records: &[u8]) -> impl Iterator<Item = u64> {
-    let (values, _) = records.as_chunks::<RECORD_BYTES>();
-    values.iter().copied().map(u64::from_le_bytes)
+/// Decodes the values of the records in a batch.
+fn decode_values(encoded_records: &[u8]) -> impl Iterator<Item = u64> {
+    let (chunks, _remainder) = encoded_records.as_chunks::<RECORD_BYTES>();
+    chunks.iter().copied().map(u64::from_le_bytes)
 }
 
 /// A sync in progress, with the state at its start.
 #[derive(Clone, Hash)]
 pub(super) struct PendingSync {
-    /// The notification for the replica when the sync completes.
+    /// The log offsets that the sync covers. They are reported to the replica as durable when it completes.
     pub(super) mark: Mark,
     pub(super) log: Log,
     pub(super) high_watermark: u64,
@@ -121,14 +128,14 @@ pub(super) struct Host {
     pub(super) node: NodeId,
     /// ID of the disk. It changes when the disk is replaced.
     pub(super) disk_token: u64,
-    /// Number of the process on this node.
+    /// Number of the process. It grows with each restart.
     pub(super) boot_number: u64,
     pub(super) is_up: bool,
     /// Node epoch of the running process; `None` if no process runs, or it has not registered yet.
     pub(super) node_epoch: Option<NodeEpoch>,
-    /// Index of the metadata view that the node has applied.
+    /// The version of the metadata that the node has applied, as an index into `World::views`.
     pub(super) applied_view_index: usize,
-    /// `None` unless a registered process runs, and its view gives it a replica.
+    /// `None` unless a registered process runs, and the applied metadata assigns a replica to the node.
     pub(super) replica: Option<Replica>,
     /// Log as the process sees it.
     pub(super) log: Log,
@@ -143,7 +150,7 @@ pub(super) struct Host {
     pub(super) answered_fetch_epochs: SortedMap<NodeId, LeaderEpoch>,
 }
 
-/// Everything that decides what the node does next, except the metadata that it has applied.
+/// Hashes everything that decides what the node does next, except the metadata that it has applied.
 impl Hash for Host {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         (self.disk_token, self.is_up, self.node_epoch, &self.replica).hash(hasher);
@@ -171,6 +178,11 @@ impl Host {
         }
     }
 
+    /// Returns the leader epoch if the node considers itself the leader.
+    pub(super) fn leader_epoch(&self) -> Option<LeaderEpoch> {
+        self.replica.as_ref().and_then(Replica::leads)
+    }
+
     /// Returns what a replica reads from the disk when it starts.
     pub(super) fn stored_state(&self) -> Stored {
         let start = Offset::new(self.log.start);
@@ -191,7 +203,13 @@ impl Host {
         self.stored_high_watermark = 0;
     }
 
+    /// Returns the counters of the replica, or zeros if the node has none.
     pub(super) fn stats(&self) -> Stats {
         self.replica.as_ref().map(|replica| *replica.stats()).unwrap_or_default()
     }
+}
+
+/// Returns the position of a node in `World::hosts`.
+pub(super) fn host_index_of(node: NodeId) -> usize {
+    to_usize(node.value() - 1)
 }

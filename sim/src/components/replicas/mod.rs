@@ -10,8 +10,8 @@
 //! promises to survive, which is `min_in_sync - 1`. After the faults end, all replicas must have all records within a
 //! bounded number of rounds.
 //!
-//! In one run of four, the operator also forces unclean elections. Each gives up the records that were committed before it,
-//! and the invariants apply again to all that its leader and the later ones commit.
+//! In one run of four, the operator also forces unclean elections. An unclean election may lose committed records, so the
+//! invariants then cover only the records that the new leader and its successors commit.
 
 mod check;
 mod heal;
@@ -23,33 +23,37 @@ mod step;
 mod world;
 
 use rivven_cluster::primitives::to_u64;
-use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::rng::Seed;
 
 use self::marks::Mark;
 use self::world::World;
 pub use super::{MarkCounts, Outcome};
 use crate::kit::runtime::panics::caught;
 
-/// Maximum number of steps that the bytes of a fuzzer decide.
+/// Maximum number of steps that are generated from one fuzzer input.
 const TAPE_STEPS_MAX: u64 = 2000;
+/// Number of bytes of a fuzzer input for each step that is taken.
+const TAPE_BYTES_PER_STEP: usize = 3;
 
-/// Runs a number of steps from one seed, then ends all faults. A narrated run prints what happens.
+/// Runs `step_count` steps from one seed, then ends all faults. With `verbose`, prints each event.
 #[must_use]
 pub fn run_seed(seed: u64, step_count: u64, verbose: bool) -> Outcome {
-    run(Seed::new(seed).stream("replicas", 0), seed, step_count, verbose)
+    let mut world = World::new(Seed::new(seed).stream("replicas", 0));
+    world.trace = seed;
+    world.verbose = verbose;
+    run(world, step_count)
 }
 
-/// Runs with draws from the bytes of a fuzzer, then ends all faults.
+/// Runs steps that are generated from `tape`, the input of a fuzzer, then ends all faults.
 #[must_use]
 pub fn play_tape(tape: &[u8]) -> Outcome {
-    // Each step takes at least two bytes.
-    let step_count = to_u64(tape.len() / 3).min(TAPE_STEPS_MAX);
-    run(Seed::new(0).stream("replicas", 0).behind(tape), 0, step_count, false)
+    // The draws come from the tape, and from a fixed seed once the tape is used up.
+    let rng = Seed::new(0).stream("replicas", 0).behind(tape);
+    let step_count = to_u64(tape.len() / TAPE_BYTES_PER_STEP).min(TAPE_STEPS_MAX);
+    run(World::new(rng), step_count)
 }
 
-fn run(rng: Stream, seed: u64, step_count: u64, verbose: bool) -> Outcome {
-    let mut world = World::new(rng, seed);
-    world.verbose = verbose;
+fn run(mut world: World, step_count: u64) -> Outcome {
     let mut current_step = 0;
     let result = caught(|| {
         for step in 0..step_count {
@@ -60,6 +64,6 @@ fn run(rng: Stream, seed: u64, step_count: u64, verbose: bool) -> Outcome {
         }
         world.heal();
     });
-    let violation = result.err().map(|panic| format!("at step {current_step}: {panic}"));
+    let violation = result.err().map(|panic_message| format!("at step {current_step}: {panic_message}"));
     Outcome { trace: world.trace, marks: world.marks.including(Mark::ALL), violation }
 }

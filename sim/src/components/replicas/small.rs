@@ -1,16 +1,15 @@
-//! Three replicas and a few events, so that all orders of the events can be [tried](crate::kit::search::explore).
+//! A model of three replicas that is small enough for an [exhaustive search](crate::kit::search::explore) of all event orders.
 //!
 //! A follower has one fetch in flight at a time, and sends the next one after the answer. A node applies either the
 //! next change of the metadata or all of them. Messages may be delayed for ever.
 
 use core::hash::{Hash, Hasher};
-use core::time::Duration;
 
 use rivven_cluster::id::NodeId;
 use rivven_cluster::partition::metadata::{Election, FenceReason, NodeState};
 use rivven_cluster::partition::replica::io::Acks;
 
-use super::world::{Packet, SETTINGS, World};
+use super::world::{EMPTY_LOG_END, Packet, SETTINGS, World};
 use crate::components::shared::Shared;
 use crate::kit::search::explore::{Fingerprint, SmallWorld};
 
@@ -25,9 +24,9 @@ pub struct Budget {
     pub disks: u8,
     /// Number of times that a node is fenced, whether it is dead or not.
     pub fences: u8,
-    /// Number of elections of another replica in sync.
+    /// Number of elections of a follower in the ISR.
     pub elections: u8,
-    /// Number of times that a follower that has not fetched exceeds the allowed lag.
+    /// Number of times that the lag timeout passes, after which the leader drops lagging followers from the ISR.
     pub lags: u8,
     /// Number of messages that may arrive twice.
     pub repeats: u8,
@@ -36,7 +35,7 @@ pub struct Budget {
 const EMPTY_BUDGET: Budget =
     Budget { records: 0, crashes: 0, disks: 0, fences: 0, elections: 0, lags: 0, repeats: 0 };
 
-/// Budgets that are tried. They are small enough for all states to be visited.
+/// The default budgets. They are small enough for all states to be visited.
 pub const BUDGETS: [Budget; 3] = [
     Budget { records: 1, elections: 1, repeats: 1, ..EMPTY_BUDGET },
     Budget { records: 1, lags: 1, ..EMPTY_BUDGET },
@@ -56,11 +55,11 @@ pub enum Event {
     Repeat(u64),
     /// The disk of this node starts or completes a sync.
     Sync(usize),
-    /// This node applies the metadata up to this view.
+    /// This node applies a later version of the metadata.
     ApplyMetadata {
         /// Index of the host.
         host: usize,
-        /// Index of the view in the history.
+        /// The version, as an index into `World::views`.
         view: usize,
     },
     /// This node crashes.
@@ -92,31 +91,28 @@ pub struct Small {
 }
 
 impl Small {
-    /// Creates three replicas of an empty partition. All are in sync, and two have to be.
+    /// Creates three replicas of an empty partition. All are in sync, and `min_in_sync` is 2.
     #[must_use]
     pub fn new(budget: Budget) -> Small {
         Small { world: World::small(), remaining: budget }
     }
 
+    /// Appends the events that can happen to one host next.
     fn add_host_events(&self, host_index: usize, events: &mut Vec<Event>) {
         let world = &self.world;
         let remaining = &self.remaining;
         let host = &world.hosts[host_index];
-        let latest_view_index = world.views.len() - 1;
-        if host.is_up && host.node_epoch.is_some() && host.applied_view_index < latest_view_index {
+        let next_view_index = host.applied_view_index + 1;
+        let latest_view_index = world.latest_view_index();
+        let is_registered = host.node_epoch.is_some();
+        if host.is_up && is_registered && next_view_index <= latest_view_index {
             events.push(Event::ApplyMetadata { host: host_index, view: latest_view_index });
-            if host.applied_view_index + 1 < latest_view_index {
-                events.push(Event::ApplyMetadata { host: host_index, view: host.applied_view_index + 1 });
+            if next_view_index < latest_view_index {
+                events.push(Event::ApplyMetadata { host: host_index, view: next_view_index });
             }
         }
         if let Some(replica) = &host.replica {
-            let has_fetch_in_flight = world.packets_in_flight.iter().any(|packet| match &**packet {
-                Packet::Fetch { from: follower, .. } | Packet::Fetched { to: follower, .. } => {
-                    *follower == host_index
-                }
-                Packet::Alter(_) | Packet::Refused { .. } => false,
-            });
-            if !has_fetch_in_flight && replica.fetch().is_some() {
+            if !self.has_fetch_in_flight(host_index) && replica.fetch().is_some() {
                 events.push(Event::Fetch(host_index));
             }
             if host.is_dirty || host.pending_sync.is_some() {
@@ -135,7 +131,7 @@ impl Small {
         if !host.is_up && remaining.disks > 0 {
             events.push(Event::LoseDisk(host_index));
         }
-        if host.node_epoch.is_none() {
+        if !is_registered {
             events.push(Event::Restart(host_index));
         }
         let Some(node_metadata) = world.metadata.node(host.node) else { return };
@@ -146,6 +142,15 @@ impl Small {
         if is_fenced && host.node_epoch == Some(node_metadata.epoch) {
             events.push(Event::Unfence(host_index));
         }
+    }
+
+    /// Returns whether a follower's fetch, or the response to it, is in flight.
+    fn has_fetch_in_flight(&self, follower_index: usize) -> bool {
+        self.world.packets_in_flight.iter().any(|packet| match &**packet {
+            Packet::Fetch { from, .. } => *from == follower_index,
+            Packet::Fetched { to, .. } => *to == follower_index,
+            Packet::Alter(_) | Packet::Refused { .. } => false,
+        })
     }
 }
 
@@ -180,9 +185,7 @@ impl SmallWorld for Small {
         match *event {
             Event::Produce(host_index) => {
                 remaining.records -= 1;
-                let record_count = 1;
-                let timeout = Duration::from_secs(3600);
-                world.produce(host_index, Acks::All, record_count, timeout);
+                world.produce_one(host_index, Acks::All);
             }
             Event::Fetch(host_index) => world.fetch(host_index),
             Event::Deliver(packet_hash) | Event::Repeat(packet_hash) => {
@@ -203,8 +206,7 @@ impl SmallWorld for Small {
             }
             Event::LoseDisk(host_index) => {
                 remaining.disks -= 1;
-                let empty_log_end = 0;
-                world.replace_disk(host_index, empty_log_end);
+                world.replace_disk(host_index, EMPTY_LOG_END);
             }
             Event::Restart(host_index) => world.start_and_register(host_index),
             Event::Fence(host_index) => {
@@ -231,6 +233,7 @@ impl SmallWorld for Small {
         (self.remaining, world.now, world.partition_metadata()).hash(&mut hasher);
         for host in &world.hosts {
             host.hash(&mut hasher);
+            // A registered process may still apply any of the later views.
             if host.node_epoch.is_some() {
                 world.views[host.applied_view_index..].hash(&mut hasher);
             }
@@ -241,8 +244,8 @@ impl SmallWorld for Small {
         let mut packet_hashes: Vec<u64> = world.packets_in_flight.iter().map(Shared::fingerprint).collect();
         packet_hashes.sort_unstable();
         (packet_hashes, &world.committed_records, &world.leaders_by_epoch).hash(&mut hasher);
-        for (request, produce) in &world.pending_produces {
-            (request, produce.host_index, &produce.values).hash(&mut hasher);
+        for (request_id, produce) in &world.pending_produces {
+            (request_id, produce.host_index, &produce.values).hash(&mut hasher);
         }
         hasher.finish()
     }

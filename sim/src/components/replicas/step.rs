@@ -4,19 +4,22 @@ use core::time::Duration;
 
 use bytes::Bytes;
 use rivven_cluster::id::{NodeId, Offset, RequestId};
-use rivven_cluster::partition::metadata::{Command, Election, FenceReason, NodeState};
+use rivven_cluster::partition::metadata::{Alteration, Command, Election, FenceReason, NodeState};
 use rivven_cluster::partition::replica::Produce;
-use rivven_cluster::partition::replica::io::{Acks, Answer};
-use rivven_cluster::primitives::to_usize;
+use rivven_cluster::partition::replica::io::{Acks, Answer, Batch, Fetch, Fetched};
 use rivven_cluster::time::WallSeconds;
 
-use super::host::PendingSync;
+use super::host::{PendingSync, host_index_of};
 use super::marks::Mark;
 use super::world::{Packet, PendingProduce, REPLICATION_FACTOR, World};
 use crate::kit::runtime::choice::{below, pick};
 
-/// Maximum length of a log. In short logs, more events concern the same records.
-const LOG_RECORDS_MAX: u64 = 14;
+/// Log length at which random producers pause. In short logs, more events concern the same records.
+const LOG_RECORDS_MAX: usize = 14;
+/// Maximum number of records in the response to a fetch.
+const RESPONSE_RECORDS_MAX: usize = 3;
+/// A timeout of a produce request that is too long to matter.
+const LONG_PRODUCE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Maximum number of messages in flight.
 const PACKETS_IN_FLIGHT_MAX: usize = 40;
 /// Maximum number of delayed copies of messages.
@@ -26,11 +29,11 @@ impl World {
     /// Applies one random event.
     pub(super) fn step(&mut self) {
         let host_index = below(&mut self.rng, self.hosts.len());
+        let needs_unclean_election =
+            self.allows_unclean_elections && self.partition_metadata().leader.is_none();
+        // Each number has a probability of 1%. If a guard fails, the next matching arm applies, which may be the empty last one.
         match self.rng.below(100) {
-            // If the guard of an arm fails, the next arm with the same number applies, or nothing happens.
-            0..=10 if self.allows_unclean_elections && self.partition_metadata().leader.is_none() => {
-                self.elect_uncleanly(host_index)
-            }
+            0..=10 if needs_unclean_election => self.elect_uncleanly(host_index),
             0..=10 => self.produce_at_random(host_index),
             11..=34 => self.fetch(host_index),
             35..=64 => self.deliver_random_packet(),
@@ -53,22 +56,22 @@ impl World {
         }
     }
 
-    /// Decides whether a fault spares this host. In every second run, faults mostly spare the leader, so that more
-    /// happens in one epoch.
+    /// Draws whether a fault spares this host. In every second run, faults mostly spare the leader, and all hosts while there
+    /// is no leader, so that more happens in one epoch.
     fn should_spare(&mut self, host_index: usize) -> bool {
         let leader = self.partition_metadata().leader;
-        let may_lead = leader.is_none_or(|leader| leader == self.hosts[host_index].node);
+        let may_lead = leader.is_none() || leader == Some(self.hosts[host_index].node);
         self.spares_leader && may_lead && self.rng.chance(9, 10)
     }
 
-    /// Sends records to the leader in four of five cases, and otherwise to any host.
-    fn produce_at_random(&mut self, host_index: usize) {
+    /// Sends records to the leader in four of five cases, and otherwise to the given host.
+    fn produce_at_random(&mut self, fallback_host_index: usize) {
         let producer_knows_leader = self.rng.chance(4, 5);
         let host_index = match self.partition_metadata().leader {
             Some(leader) if producer_knows_leader => host_index_of(leader),
-            _ => host_index,
+            _ => fallback_host_index,
         };
-        if self.hosts[host_index].log.records.len() < to_usize(LOG_RECORDS_MAX) {
+        if self.hosts[host_index].log.records.len() < LOG_RECORDS_MAX {
             let acks = match self.rng.below(10) {
                 0 => Acks::None,
                 1 | 2 => Acks::Leader,
@@ -80,23 +83,28 @@ impl World {
         }
     }
 
-    /// Sends records from a producer to a node.
-    pub(super) fn produce(&mut self, host_index: usize, acks: Acks, count: u64, timeout: Duration) {
+    /// Sends one record to a node, in a request that does not time out soon.
+    pub(super) fn produce_one(&mut self, host_index: usize, acks: Acks) {
+        let record_count = 1;
+        self.produce(host_index, acks, record_count, LONG_PRODUCE_TIMEOUT);
+    }
+
+    /// Sends records with new values to a node. The last value is also the ID of the request.
+    fn produce(&mut self, host_index: usize, acks: Acks, record_count: u64, timeout: Duration) {
         let Some(replica) = &mut self.hosts[host_index].replica else { return };
-        let values: Vec<u64> = (self.last_record_value + 1..=self.last_record_value + count).collect();
-        self.last_record_value += count;
+        let first_value = self.last_record_value + 1;
+        self.last_record_value += record_count;
+        let values: Vec<u64> = (first_value..=self.last_record_value).collect();
         let request_id = RequestId::new(self.last_record_value);
         let records: Bytes = values.iter().flat_map(|value| value.to_le_bytes()).collect();
-        let deadline = self.now + timeout;
-        let count = u32::try_from(count).expect("a few");
-        let time = WallSeconds::default();
         replica.produce(Produce {
             request: request_id,
             acks,
-            until: deadline,
-            count,
+            until: self.now + timeout,
+            count: u32::try_from(record_count).expect("a few"),
+            // The producer is not idempotent.
             stamp: None,
-            time,
+            time: WallSeconds::default(),
             records,
         });
         if acks != Acks::None {
@@ -107,13 +115,9 @@ impl World {
 
     /// Sends a fetch from a follower to its leader.
     pub(super) fn fetch(&mut self, host_index: usize) {
-        let Some((leader, fetch)) =
-            self.hosts[host_index].replica.as_ref().and_then(|replica| replica.fetch())
-        else {
-            return;
-        };
-        let to = host_index_of(leader);
-        self.send(Packet::Fetch { from: host_index, to, fetch });
+        let Some(replica) = &self.hosts[host_index].replica else { return };
+        let Some((leader, fetch)) = replica.fetch() else { return };
+        self.send(Packet::Fetch { from: host_index, to: host_index_of(leader), fetch });
     }
 
     /// Delivers a random message. In one of five cases the message also stays in flight and arrives again, and one in
@@ -138,6 +142,7 @@ impl World {
         let packet = packet.into_inner();
         if self.rng.chance(1, 10) {
             if self.delayed_copies.len() == DELAYED_COPIES_MAX {
+                // A random copy is dropped to make room.
                 self.take_delayed_copy();
             }
             self.delayed_copies.push(packet.clone());
@@ -162,44 +167,10 @@ impl World {
     }
 
     pub(super) fn deliver(&mut self, packet: Packet) {
-        let now = self.now;
         self.print_event(|| format!("  arrives: {packet:?}"));
         match packet {
-            Packet::Fetch { from, to, fetch } => {
-                let follower = self.hosts[from].node;
-                // With faults, a response may carry no record, although the leader has some.
-                let records_max = if self.is_fault_free { 3 } else { to_usize(self.rng.below(4)) };
-                let host = &mut *self.hosts[to];
-                let Some(replica) = &mut host.replica else { return };
-                let fetched = replica.serve(now, follower, fetch);
-                let is_refused = matches!(fetched.answer, Answer::Refused(_));
-                assert!(
-                    is_refused || replica.leads() == Some(fetch.leader_epoch),
-                    "a fetch of another epoch is answered"
-                );
-                if !is_refused {
-                    host.answered_fetch_epochs.insert(follower, fetch.leader_epoch);
-                }
-                let logs_match = matches!(fetched.answer, Answer::Matches { .. });
-                let records =
-                    if logs_match { host.log.read(fetch.at.value(), records_max) } else { Vec::new() };
-                self.send(Packet::Fetched { to: from, fetched, records });
-                self.drain(to);
-            }
-            Packet::Fetched { to, fetched, records } => {
-                let host = &mut *self.hosts[to];
-                let Some(replica) = &mut host.replica else { return };
-                let last_record =
-                    host.log.end().checked_sub(1).and_then(|last_offset| host.log.record_at(last_offset));
-                // The follower's log has changed since the fetch if it now ends in another epoch.
-                let is_stale = match (last_record, fetched.fetch.last_epoch) {
-                    (Some(last_record), Some(fetch_last_epoch)) => last_record.epoch != fetch_last_epoch,
-                    _ => false,
-                };
-                let is_accepted = replica.fetched(&fetched, records);
-                assert!(!(is_accepted && is_stale), "a response for another log is used");
-                self.drain(to);
-            }
+            Packet::Fetch { from, to, fetch } => self.deliver_fetch(from, to, fetch),
+            Packet::Fetched { to, fetched, records } => self.deliver_fetch_response(to, &fetched, records),
             Packet::Alter(alteration) => {
                 let leader_epoch = alteration.leader_epoch;
                 let partition_epoch = alteration.epoch;
@@ -210,10 +181,52 @@ impl World {
             }
             Packet::Refused { to, leader_epoch, epoch: partition_epoch, refusal } => {
                 let Some(replica) = &mut self.hosts[to].replica else { return };
-                replica.refused(now, leader_epoch, partition_epoch, &refusal);
+                replica.refused(self.now, leader_epoch, partition_epoch, &refusal);
                 self.drain(to);
             }
         }
+    }
+
+    fn deliver_fetch(&mut self, follower_index: usize, leader_index: usize, fetch: Fetch) {
+        let follower = self.hosts[follower_index].node;
+        // With faults, a response may carry no record, although the leader has some.
+        let records_max = if self.is_fault_free {
+            RESPONSE_RECORDS_MAX
+        } else {
+            below(&mut self.rng, RESPONSE_RECORDS_MAX + 1)
+        };
+        let host = &mut *self.hosts[leader_index];
+        let Some(replica) = &mut host.replica else { return };
+        let response = replica.serve(self.now, follower, fetch);
+        let is_refused = matches!(response.answer, Answer::Refused(_));
+        if !is_refused {
+            assert!(replica.leads() == Some(fetch.leader_epoch), "a fetch of another epoch is answered");
+            host.answered_fetch_epochs.insert(follower, fetch.leader_epoch);
+        }
+        let logs_match = matches!(response.answer, Answer::Matches { .. });
+        let records = if logs_match { host.log.read(fetch.at.value(), records_max) } else { Vec::new() };
+        self.send(Packet::Fetched { to: follower_index, fetched: response, records });
+        self.drain(leader_index);
+    }
+
+    fn deliver_fetch_response(&mut self, follower_index: usize, response: &Fetched, batches: Vec<Batch>) {
+        let host = &mut *self.hosts[follower_index];
+        let Some(replica) = &mut host.replica else { return };
+        let is_accepted = replica.fetched(response, batches);
+        // If the follower's log now ends in another epoch, it has changed since the fetch, and the response is stale.
+        if let Some(last_record) = host.log.records.last()
+            && let Some(last_epoch_at_fetch) = response.fetch.last_epoch
+            && last_record.epoch != last_epoch_at_fetch
+        {
+            assert!(!is_accepted, "a response for another log is used");
+        }
+        self.drain(follower_index);
+    }
+
+    /// Syncs a host's disk. That takes two events: the start of the sync and its completion.
+    pub(super) fn sync(&mut self, host_index: usize) {
+        self.start_or_complete_sync(host_index);
+        self.start_or_complete_sync(host_index);
     }
 
     /// Starts a sync of a disk, or completes the one in progress.
@@ -226,10 +239,9 @@ impl World {
                 host.stored_high_watermark = high_watermark;
                 replica.written(mark);
                 let synced_end = host.synced_log.end();
-                let node_id = host.node;
-                self.print_event(|| format!("  node {node_id} has synced up to {synced_end}"));
+                let node = host.node;
+                self.print_event(|| format!("  node {node} has synced up to {synced_end}"));
             }
-            // No sync is in progress, so one begins.
             None if host.is_dirty => {
                 let high_watermark = replica.high_watermark().value();
                 host.pending_sync =
@@ -243,14 +255,14 @@ impl World {
 
     /// Lets a node apply newer metadata, perhaps with some changes skipped.
     fn apply_random_view(&mut self, host_index: usize) {
-        let unapplied_count = self.views.len() - 1 - self.hosts[host_index].applied_view_index;
+        let applied_view_index = self.hosts[host_index].applied_view_index;
+        let unapplied_count = self.latest_view_index() - applied_view_index;
         if unapplied_count == 0 || self.hosts[host_index].node_epoch.is_none() {
             return;
         }
-        let advance_count = 1 + below(&mut self.rng, unapplied_count);
-        self.marks.add(Mark::ViewsSkipped, u64::from(advance_count > 1));
-        let view_index = self.hosts[host_index].applied_view_index + advance_count;
-        self.apply_view(host_index, view_index);
+        let skipped_count = below(&mut self.rng, unapplied_count);
+        self.marks.add_if(Mark::ViewsSkipped, skipped_count > 0);
+        self.apply_view(host_index, applied_view_index + skipped_count + 1);
     }
 
     /// Advances the clock, and handles the timers that are due.
@@ -279,15 +291,18 @@ impl World {
 
     /// Returns the first host that a proposal in flight adds to the ISR, if that host is up.
     fn host_joining_isr(&self) -> Option<usize> {
-        let is_outside_isr = |node: &NodeId| !self.partition_metadata().in_sync.contains(node);
-        let proposed_node = self.packets_in_flight.iter().find_map(|packet| match &**packet {
-            Packet::Alter(alteration) => {
-                alteration.in_sync.iter().map(|(node, _)| *node).find(is_outside_isr)
-            }
+        let joining_node = self.packets_in_flight.iter().find_map(|packet| match &**packet {
+            Packet::Alter(alteration) => self.node_added_to_isr(alteration),
             Packet::Fetch { .. } | Packet::Fetched { .. } | Packet::Refused { .. } => None,
-        });
-        let host_index = host_index_of(proposed_node?);
+        })?;
+        let host_index = host_index_of(joining_node);
         self.hosts[host_index].is_up.then_some(host_index)
+    }
+
+    /// Returns the first node of a proposed ISR that is not in the current ISR.
+    pub(super) fn node_added_to_isr(&self, alteration: &Alteration) -> Option<NodeId> {
+        let current_isr = &self.partition_metadata().in_sync;
+        alteration.in_sync.iter().map(|(node, _node_epoch)| *node).find(|node| !current_isr.contains(node))
     }
 
     /// Restarts a process and unfences it at once. It loses its disk, if the topic can survive that.
@@ -305,17 +320,22 @@ impl World {
         if self.hosts[host_index].is_up {
             self.register(host_index);
         } else {
-            self.hosts[host_index].is_up = true;
-            self.hosts[host_index].boot_number += 1;
+            self.start_process(host_index);
         }
     }
 
     /// Starts a node unless it runs, and registers its process.
     pub(super) fn start_and_register(&mut self, host_index: usize) {
         if !self.hosts[host_index].is_up {
-            self.start_or_register(host_index);
+            self.start_process(host_index);
         }
         self.register(host_index);
+    }
+
+    fn start_process(&mut self, host_index: usize) {
+        let host = &mut *self.hosts[host_index];
+        host.is_up = true;
+        host.boot_number += 1;
     }
 
     /// Elects a random follower in the ISR, or the preferred replica if there is none.
@@ -323,14 +343,15 @@ impl World {
         let partition = self.partition_metadata();
         let followers: Vec<NodeId> =
             partition.in_sync.iter().copied().filter(|node| partition.leader != Some(*node)).collect();
-        let election = match followers.as_slice() {
-            [] => Election::Preferred,
-            followers => Election::Designated(*pick(&mut self.rng, followers)),
+        let election = if followers.is_empty() {
+            Election::Preferred
+        } else {
+            Election::Designated(*pick(&mut self.rng, &followers))
         };
         self.try_elect(election);
     }
 
-    /// Makes a host the leader of a partition without one, if it is active and has a replica.
+    /// Forces a host to lead the leaderless partition, if it is active and has a replica. Committed records may be lost.
     fn elect_uncleanly(&mut self, host_index: usize) {
         if self.try_elect(Election::Unclean(self.hosts[host_index].node)) {
             self.marks.add(Mark::ElectedUnclean, 1);
@@ -342,24 +363,26 @@ impl World {
     }
 
     fn start_or_cancel_reassignment(&mut self) {
-        let partition = self.partition_id;
-        let partition_epoch = self.partition_metadata().epoch;
         let is_reassigning = self.partition_metadata().reassignment.is_some();
         if is_reassigning && self.rng.chance(1, 2) {
-            let view = self.views.last().expect("the topic is there");
-            let is_below_min_isr = view.partition.in_sync.len() < view.min_in_sync;
-            if self.commit_metadata(Command::CancelReassignment { partition, epoch: partition_epoch }).is_ok()
-            {
-                self.marks.add(Mark::Cancelled, 1);
-                if is_below_min_isr {
-                    self.has_discarded_replicas = true;
-                }
+            self.cancel_reassignment();
+        } else if self.rng.chance(2, 5) {
+            self.reassign_at_random();
+        }
+    }
+
+    fn cancel_reassignment(&mut self) {
+        let view = self.views.last().expect("the topic is there");
+        let is_below_min_in_sync = view.partition.in_sync.len() < view.min_in_sync;
+        if self.try_cancel_reassignment() {
+            self.marks.add(Mark::Cancelled, 1);
+            if is_below_min_in_sync {
+                self.has_discarded_replicas = true;
             }
-            return;
         }
-        if !self.rng.chance(2, 5) {
-            return;
-        }
+    }
+
+    fn reassign_at_random(&mut self) {
         let mut target_replicas: Vec<NodeId> = self.hosts.iter().map(|host| host.node).collect();
         // A partial Fisher-Yates shuffle.
         for position in 0..usize::from(REPLICATION_FACTOR) {
@@ -367,22 +390,16 @@ impl World {
             target_replicas.swap(position, other_position);
         }
         target_replicas.truncate(REPLICATION_FACTOR.into());
-        let result = self.commit_metadata(Command::StartReassignment {
-            partition,
-            epoch: partition_epoch,
-            target: target_replicas,
-        });
-        self.marks.add(Mark::Reassigned, u64::from(result.is_ok()));
+        let is_accepted = self.try_start_reassignment(target_replicas);
+        self.marks.add_if(Mark::Reassigned, is_accepted);
     }
 
-    /// Changes the topic's configuration, or announces that a node will shut down.
+    /// Changes the topic's `min_in_sync`, or perhaps begins the graceful shutdown of a node.
     fn reconfigure_or_shut_down(&mut self, host_index: usize) {
         if self.rng.chance(1, 4) {
-            let lowest_min_in_sync = u64::from(self.min_in_sync_floor);
             let min_in_sync =
-                u16::try_from(self.rng.between(lowest_min_in_sync, u64::from(REPLICATION_FACTOR) + 1))
-                    .expect("a few");
-            self.try_set_min_in_sync(min_in_sync);
+                self.rng.between(self.min_in_sync_floor.into(), u64::from(REPLICATION_FACTOR) + 1);
+            self.try_set_min_in_sync(u16::try_from(min_in_sync).expect("a few"));
             return;
         }
         let node = self.hosts[host_index].node;
@@ -403,9 +420,9 @@ impl World {
         if self.rng.chance(1, 4) {
             let high_watermark = replica.high_watermark().value();
             // An application that uses the partition as a queue deletes all committed records.
-            let start =
+            let new_start =
                 if self.rng.chance(1, 3) { high_watermark } else { self.rng.below(high_watermark + 1) };
-            self.trim_to(host_index, start);
+            self.trim_to(host_index, new_start);
         }
     }
 
@@ -417,9 +434,4 @@ impl World {
         self.deleted_records.extend((log.start..new_start).filter_map(|offset| log.record_at(offset)));
         self.drain(host_index);
     }
-}
-
-/// Returns the host of a node.
-pub(super) fn host_index_of(node: NodeId) -> usize {
-    to_usize(node.value() - 1)
 }

@@ -1,9 +1,8 @@
 //! The simulated cluster: the metadata, the nodes, and the messages in flight.
 
+use core::time::Duration;
 use std::collections::BTreeSet;
 use std::rc::Rc;
-
-use core::time::Duration;
 
 use rivven_cluster::id::{
     BootId, LeaderEpoch, LogIndex, NodeId, Offset, PartitionEpoch, PartitionId, RequestId, Token, TopicId,
@@ -24,6 +23,7 @@ use rivven_cluster::time::Instant;
 use super::MarkCounts;
 use super::host::{Host, Record};
 use super::marks::Mark;
+use crate::cluster::world::identities::node_id;
 use crate::components::shared::Shared;
 
 /// Number of nodes.
@@ -42,6 +42,7 @@ pub(super) enum Packet {
         to: usize,
         fetch: Fetch,
     },
+    /// The response to a fetch.
     Fetched {
         to: usize,
         fetched: Fetched,
@@ -64,6 +65,8 @@ const FIRST_VIEW_INDEX: usize = 0;
 const SCRIPTED_MIN_IN_SYNC: u16 = 2;
 /// Number of disks that a cluster without random events may lose.
 const SCRIPTED_DISK_LOSSES: u64 = 1;
+/// End of the log on an empty disk, for [`World::replace_disk`].
+pub(super) const EMPTY_LOG_END: u64 = 0;
 
 /// A producer's request that has not been answered.
 #[derive(Clone)]
@@ -75,36 +78,43 @@ pub(super) struct PendingProduce {
     pub(super) values: Vec<u64>,
 }
 
+/// The response to a producer's request.
+#[derive(Clone)]
+pub(super) struct ProduceReply {
+    pub(super) request_id: RequestId,
+    /// Offset of the first record, or the error.
+    pub(super) result: Result<Offset, ProduceError>,
+}
+
 #[derive(Clone)]
 pub(super) struct World {
     pub(super) rng: Stream,
     pub(super) now: Instant,
-    /// Metadata; copied only when it changes, since other simulated clusters may share it.
+    /// The latest metadata. Clones of the world share it until it changes.
     pub(super) metadata: Rc<Metadata>,
     /// Index of the last metadata command.
     metadata_index: LogIndex,
     pub(super) partition_id: PartitionId,
-    /// Views of the partition, one after each command that changed the metadata.
+    /// The history of the metadata, oldest first: what a replica would see after each command that changed it.
     pub(super) views: Vec<Shared<View>>,
-    /// The nodes in the order of their IDs. A variable `host: usize` is an index into this list.
+    /// The nodes in the order of their IDs. A `host_index` is a position in this list.
     pub(super) hosts: Vec<Shared<Host>>,
-    /// Messages in flight.
     pub(super) packets_in_flight: Vec<Shared<Packet>>,
     /// Copies of messages that are delayed for a long time.
     pub(super) delayed_copies: Vec<Packet>,
     /// Committed records by offset.
     pub(super) committed_records: SortedMap<u64, Record>,
-    /// Leader of each epoch.
+
     pub(super) leaders_by_epoch: SortedMap<LeaderEpoch, NodeId>,
     pub(super) pending_produces: SortedMap<RequestId, PendingProduce>,
     /// Whether there was an unclean election, or a reassignment was cancelled while too few replicas were in sync. Both
-    /// discard complete replicas, so fewer disks may be lost than the topic promises.
+    /// discard replicas that have all committed records, so the partition may end up without an electable replica.
     pub(super) has_discarded_replicas: bool,
     /// Records that retention has deleted from any log.
     pub(super) deleted_records: BTreeSet<Record>,
     /// Whether the operator forces unclean elections.
     pub(super) allows_unclean_elections: bool,
-    /// Leader epoch of the last unclean election. Records that leaders of earlier epochs commit may be lost.
+    /// Leader epoch of the last unclean election, or 0 if there was none. Records of earlier epochs may be lost.
     pub(super) last_unclean_epoch: LeaderEpoch,
     /// Values of the records that all replicas in sync acknowledged, by offset.
     pub(super) acknowledged_values: SortedMap<u64, u64>,
@@ -114,8 +124,7 @@ pub(super) struct World {
     pub(super) min_in_sync_floor: u16,
     /// Value of the last record that was produced. The values are consecutive.
     pub(super) last_record_value: u64,
-    /// Responses to producers.
-    pub(super) produce_results: Vec<(RequestId, Result<Offset, ProduceError>)>,
+    pub(super) produce_replies: Vec<ProduceReply>,
     /// Whether faults and elections mostly spare the leader.
     pub(super) spares_leader: bool,
     /// Host that does not return when all other faults end; `None` if all return.
@@ -124,28 +133,29 @@ pub(super) struct World {
     pub(super) is_fault_free: bool,
     /// How often each rare situation has occurred.
     pub(super) marks: MarkCounts,
-    /// Hash of the effects so far.
+    /// Running hash of the replicas' effects, which shows whether a run is deterministic.
     pub(super) trace: u64,
     /// Whether to print what happens.
     pub(super) verbose: bool,
 }
 
 impl World {
-    pub(super) fn new(mut rng: Stream, seed: u64) -> World {
-        let min_in_sync = u16::try_from(rng.between(1, 4)).expect("a few");
+    /// Creates a cluster with random settings.
+    pub(super) fn new(mut rng: Stream) -> World {
+        let min_in_sync = u16::try_from(rng.between(1, u64::from(REPLICATION_FACTOR) + 1)).expect("a few");
         let disk_losses_left = rng.below(u64::from(min_in_sync));
         let spares_leader = rng.chance(1, 2);
         let allows_unclean_elections = rng.chance(1, 4);
         World {
             spares_leader,
             allows_unclean_elections,
-            trace: seed,
+            // Creating the cluster is not part of the trace.
+            trace: 0,
             ..World::with_nodes(NODE_COUNT, rng, min_in_sync, disk_losses_left)
         }
     }
 
-    /// Creates a cluster in which nothing happens at random. Two replicas must be in sync, and messages carry a few
-    /// records each.
+    /// Creates a cluster in which nothing happens at random.
     pub(super) fn scripted(verbose: bool) -> World {
         let rng = Seed::new(0).stream("replicas", 0);
         World {
@@ -173,7 +183,7 @@ impl World {
             // The ID of the topic is set below, when the topic is created.
             partition_id: PartitionId { topic: TopicId::new(0), number: 0 },
             views: Vec::new(),
-            hosts: (1..=node_count).filter_map(NodeId::new).map(Host::new).map(Shared::new).collect(),
+            hosts: (1..=node_count).map(node_id).map(Host::new).map(Shared::new).collect(),
             packets_in_flight: Vec::new(),
             delayed_copies: Vec::new(),
             committed_records: SortedMap::new(),
@@ -187,7 +197,7 @@ impl World {
             disk_losses_left,
             min_in_sync_floor: u16::try_from(disk_losses_left).expect("a few") + 1,
             last_record_value: 0,
-            produce_results: Vec::new(),
+            produce_replies: Vec::new(),
             spares_leader: false,
             lost_host_index: None,
             is_fault_free: false,
@@ -206,7 +216,7 @@ impl World {
             recovery: Recovery::Manual,
             retention: Retention::default(),
         };
-        let assignments = vec![(1..=u64::from(REPLICATION_FACTOR)).filter_map(NodeId::new).collect()];
+        let assignments = vec![(1..=u64::from(REPLICATION_FACTOR)).map(node_id).collect()];
         let outcome = world.commit_metadata(Command::CreateTopic { spec, assignments });
         let Ok(Outcome::Created(topic)) = outcome else { panic!("no topic: {outcome:?}") };
         world.partition_id.topic = topic;
@@ -230,9 +240,21 @@ impl World {
 
     /// Commits an election, and returns whether it was accepted.
     pub(super) fn try_elect(&mut self, election: Election) -> bool {
-        let partition = self.partition_id;
-        let partition_epoch = self.partition_metadata().epoch;
-        self.commit_metadata(Command::ElectLeader { partition, epoch: partition_epoch, election }).is_ok()
+        let epoch = self.partition_metadata().epoch;
+        self.commit_metadata(Command::ElectLeader { partition: self.partition_id, epoch, election }).is_ok()
+    }
+
+    /// Commits a reassignment to the nodes in `target`, and returns whether it was accepted.
+    pub(super) fn try_start_reassignment(&mut self, target: Vec<NodeId>) -> bool {
+        let epoch = self.partition_metadata().epoch;
+        self.commit_metadata(Command::StartReassignment { partition: self.partition_id, epoch, target })
+            .is_ok()
+    }
+
+    /// Commits the cancellation of the reassignment, and returns whether it was accepted.
+    pub(super) fn try_cancel_reassignment(&mut self) -> bool {
+        let epoch = self.partition_metadata().epoch;
+        self.commit_metadata(Command::CancelReassignment { partition: self.partition_id, epoch }).is_ok()
     }
 
     /// Commits a new `min_in_sync` of the topic, and returns whether it was accepted.
@@ -254,22 +276,26 @@ impl World {
         {
             let previous_partition = &previous_view.partition;
             let is_new_epoch = view.partition.leader_epoch > previous_partition.leader_epoch;
-            self.marks.add(Mark::LeaderChanged, u64::from(is_new_epoch));
-            let was_only_eligible =
+            self.marks.add_if(Mark::LeaderChanged, is_new_epoch);
+            let was_eligible_outside_isr =
                 previous_partition.in_sync.is_empty() && previous_partition.eligible.contains(&leader);
-            self.marks.add(Mark::ElectedEligible, u64::from(is_new_epoch && was_only_eligible));
+            self.marks.add_if(Mark::ElectedEligible, is_new_epoch && was_eligible_outside_isr);
         }
-        self.marks.add(Mark::Leaderless, u64::from(view.partition.leader.is_none()));
+        self.marks.add_if(Mark::Leaderless, view.partition.leader.is_none());
         self.print_event(|| format!("  view {}: {:?}", self.views.len(), view.partition));
         self.views.push(Shared::new(view));
     }
 
-    /// Returns the current entry of the partition in the metadata.
+    pub(super) fn latest_view_index(&self) -> usize {
+        self.views.len() - 1
+    }
+
+    /// Returns the partition's state in the latest metadata.
     pub(super) fn partition_metadata(&self) -> &Partition {
         self.metadata.partition(self.partition_id).expect("the topic stays")
     }
 
-    /// Lets a node apply another view of the metadata.
+    /// Lets a node apply a view of the metadata. Starts its replica if the view assigns one to it.
     pub(super) fn apply_view(&mut self, host_index: usize, view_index: usize) {
         let view = View::clone(&self.views[view_index]);
         let now = self.now;
@@ -296,6 +322,7 @@ impl World {
             let host = &mut *self.hosts[host_index];
             match effect {
                 Effect::Append(batch) => {
+                    // An append also adds its end offset to the trace.
                     self.trace ^= batch.end().value() << 8;
                     host.log.append(&batch);
                     host.is_dirty = true;
@@ -317,7 +344,9 @@ impl World {
                 }
                 Effect::Propose(alteration) => self.send(Packet::Alter(alteration)),
                 Effect::Reply { request: request_id, result } => self.check_reply(request_id, result),
-                Effect::Committed(end) => self.handle_committed(host_index, end.value()),
+                Effect::Committed(high_watermark) => {
+                    self.handle_committed(host_index, high_watermark.value())
+                }
                 Effect::Removed(_) => {
                     host.replica = None;
                     host.delete_log();
@@ -327,28 +356,10 @@ impl World {
     }
 
     fn check_reply(&mut self, request_id: RequestId, result: Result<Offset, ProduceError>) {
-        self.produce_results.push((request_id, result));
+        self.produce_replies.push(ProduceReply { request_id, result });
         let produce = self.pending_produces.remove(&request_id).expect("a producer is answered once");
         match result {
-            Ok(first_offset) => {
-                for (offset, value) in (first_offset.value()..).zip(produce.values) {
-                    let committed_value = self.committed_records.get(&offset).map(|record| record.value);
-                    let synced_log = &self.hosts[produce.host_index].synced_log;
-                    let stored_value = synced_log.record_at(offset).map(|record| record.value);
-                    assert!(
-                        offset < synced_log.start || stored_value == Some(value),
-                        "what is acknowledged is on the disk"
-                    );
-                    let log_record = self.hosts[produce.host_index].log.record_at(offset);
-                    let predates_unclean_election =
-                        log_record.is_some_and(|record| record.epoch < self.last_unclean_epoch);
-                    if produce.acks == Acks::All && !predates_unclean_election {
-                        assert_eq!(committed_value, Some(value), "what is acknowledged by all is committed");
-                        self.acknowledged_values.insert(offset, value);
-                        self.marks.add(Mark::Acknowledged, 1);
-                    }
-                }
-            }
+            Ok(first_offset) => self.check_acknowledged(produce, first_offset),
             Err(ProduceError::NotLeader { .. } | ProduceError::NotEnoughReplicas { .. }) => {
                 self.marks.add(Mark::Refused, 1);
             }
@@ -356,15 +367,34 @@ impl World {
         }
     }
 
-    /// Registers the process of a host. The cluster must fence its earlier process first.
+    /// Checks that acknowledged records are durable on the leader, and committed if the request has [`Acks::All`].
+    fn check_acknowledged(&mut self, produce: PendingProduce, first_offset: Offset) {
+        let host = &self.hosts[produce.host_index];
+        for (offset, value) in (first_offset.value()..).zip(produce.values) {
+            let committed_value = self.committed_records.get(&offset).map(|record| record.value);
+            let synced_value = host.synced_log.record_at(offset).map(|record| record.value);
+            let is_trimmed = offset < host.synced_log.start;
+            assert!(is_trimmed || synced_value == Some(value), "what is acknowledged is on the disk");
+            let predates_unclean_election =
+                host.log.record_at(offset).is_some_and(|record| record.epoch < self.last_unclean_epoch);
+            if produce.acks == Acks::All && !predates_unclean_election {
+                assert_eq!(committed_value, Some(value), "what is acknowledged by all is committed");
+                self.acknowledged_values.insert(offset, value);
+                self.marks.add(Mark::Acknowledged, 1);
+            }
+        }
+    }
+
+    /// Registers the running process of a host, unless it is already registered. Its predecessor is fenced first.
     pub(super) fn register(&mut self, host_index: usize) {
         let node = self.hosts[host_index].node;
         if self.hosts[host_index].node_epoch.is_some() || !self.hosts[host_index].is_up {
             return;
         }
         self.fence(host_index, FenceReason::Restarted);
+        let previous_epoch = self.metadata.node(node).map(|node_metadata| node_metadata.epoch);
         let registration = Registration {
-            known: self.metadata.node(node).map(|node_metadata| node_metadata.epoch),
+            known: previous_epoch,
             ..Registration::new(
                 node,
                 Token::new(self.hosts[host_index].disk_token),
@@ -375,11 +405,13 @@ impl World {
         let outcome = self.commit_metadata(Command::RegisterNode(registration));
         let Ok(Outcome::Registered(node_epoch)) = outcome else { panic!("not registered: {outcome:?}") };
         self.hosts[host_index].node_epoch = Some(node_epoch);
+        // There is no view before the topic is created.
         if !self.views.is_empty() {
-            self.apply_view(host_index, self.views.len() - 1);
+            self.apply_view(host_index, self.latest_view_index());
         }
     }
 
+    /// Fences a node. Has no effect if it is not registered or already fenced.
     pub(super) fn fence(&mut self, host_index: usize, reason: FenceReason) {
         let node = self.hosts[host_index].node;
         let Some(node_metadata) = self.metadata.node(node) else { return };
@@ -410,6 +442,7 @@ impl World {
         self.crash_with(host_index, completes_sync);
     }
 
+    /// Crashes a process. `completes_sync` decides whether the sync in progress, if any, reaches the disk.
     pub(super) fn crash_with(&mut self, host_index: usize, completes_sync: bool) {
         let host = &mut *self.hosts[host_index];
         let pending_sync = host.pending_sync.take();
@@ -438,6 +471,7 @@ impl World {
     pub(super) fn replace_disk(&mut self, host_index: usize, log_end: u64) {
         let host = &mut *self.hosts[host_index];
         host.log.truncate(log_end);
+        // A copy from before the start of the current log counts as an empty disk.
         if log_end < host.log.start {
             host.log.start = 0;
             host.log.records.clear();
@@ -462,7 +496,8 @@ impl World {
         }
     }
 
-    pub(super) fn mix_into_trace(&mut self, value: u64) {
+    /// Mixes a value into the trace, with a multiplicative hash.
+    fn mix_into_trace(&mut self, value: u64) {
         self.trace = (self.trace ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
     }
 }

@@ -1,4 +1,4 @@
-//! The directory of a store whose threads take turns. The process may end at any call.
+//! A simulated directory that injects thread switches, crashes and failed syncs at file system calls.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,17 +14,18 @@ use crate::cluster::storage::folder::{SimFile, SimFolder};
 use crate::kit::faults::Cut;
 use crate::kit::runtime::turns::Turns;
 
-/// What happens to a process, and when.
+/// The faults that are scheduled for a process.
 #[derive(Clone, Debug)]
 pub(super) struct ProcessFaults {
-    /// Number of calls until the process ends.
+    /// Number of file system calls until the process crashes.
     pub(super) calls_until_crash: u64,
-    /// How the process ends, and what that does to the unsynced writes.
+    /// Whether the process is killed or the power fails, and which unsynced writes survive.
     pub(super) crash_mode: Cut,
-    /// Number of calls until a sync fails, if one does.
+    /// Number of file system calls after which the next sync fails; `None` if no failure is scheduled.
     pub(super) calls_until_sync_failure: Option<u64>,
     /// Whether the failed sync discards the dirty pages.
     pub(super) failed_sync_drops_pages: bool,
+    /// Decides which unsynced writes survive the crash.
     pub(super) rng: Stream,
 }
 
@@ -32,6 +33,7 @@ pub(super) struct ProcessFaults {
 #[derive(Clone)]
 pub(super) struct TurnFolder {
     pub(super) inner: SimFolder,
+    /// The scheduler of the process, which lets one thread run at a time.
     pub(super) turns: Turns,
     pub(super) faults: Arc<Mutex<ProcessFaults>>,
     pub(super) stats: Arc<CallStats>,
@@ -40,13 +42,12 @@ pub(super) struct TurnFolder {
 
 #[derive(Debug, Default)]
 pub(super) struct CallStats {
-    /// Hash of all calls.
+    /// Running hash of all calls, which shows whether a run is deterministic.
     pub(super) trace: AtomicU64,
-    /// Number of jobs that create files at present.
+    /// Number of background jobs that are running. The log uses them to create its next segment files.
     pub(super) running_job_count: AtomicU64,
-    /// Number of jobs that were started to create files.
     pub(super) started_job_count: AtomicU64,
-    /// Number of times that a batch waited for such a job.
+    /// Number of times that a write had to wait for a background job.
     pub(super) job_wait_count: AtomicU64,
     /// Number of syncs that failed while the process ran.
     pub(super) failed_sync_count: AtomicU64,
@@ -58,22 +59,23 @@ pub(super) struct TurnFile {
 }
 
 impl TurnFolder {
-    /// Offers the turn to the other threads before a call. The caller must hold no lock.
-    fn yield_before_call(&self, call: &str) {
+    /// Lets other threads run, then traces a call and injects the faults that are due. The caller must hold no lock.
+    fn begin_call(&self, description: &str) {
         self.turns.pass();
-        self.trace_and_inject_faults(call);
+        self.begin_call_without_yielding(description);
     }
 
-    /// Counts a call, and ends the process if it is time.
-    fn trace_and_inject_faults(&self, call: &str) {
-        let hash = xxh3_64_with_seed(call.as_bytes(), self.stats.trace.load(Ordering::Relaxed));
-        self.stats.trace.store(hash, Ordering::Relaxed);
+    /// Traces a call, and injects the faults that are due.
+    fn begin_call_without_yielding(&self, description: &str) {
+        let previous_trace = self.stats.trace.load(Ordering::Relaxed);
+        self.stats.trace.store(xxh3_64_with_seed(description.as_bytes(), previous_trace), Ordering::Relaxed);
         if self.verbose {
-            println!("{call}");
+            println!("{description}");
         }
         let mut faults = lock(&self.faults);
         faults.calls_until_crash = faults.calls_until_crash.saturating_sub(1);
         if faults.calls_until_crash == 0 && !self.has_process_ended() {
+            // The crash detaches this handle from the disk.
             let crash_mode = faults.crash_mode;
             self.inner.cut(crash_mode, &mut faults.rng);
         }
@@ -98,7 +100,6 @@ impl TurnFolder {
         sync_result
     }
 
-    /// Checks whether the process has ended.
     pub(super) fn has_process_ended(&self) -> bool {
         !self.inner.is_attached()
     }
@@ -108,39 +109,39 @@ impl Folder for TurnFolder {
     type File = TurnFile;
 
     fn list(&self) -> io::Result<Vec<String>> {
-        self.yield_before_call("list");
+        self.begin_call("list");
         self.inner.list()
     }
 
     fn open(&self, name: &str) -> io::Result<TurnFile> {
-        self.yield_before_call(&format!("open {name}"));
+        self.begin_call(&format!("open {name}"));
         Ok(TurnFile { folder: self.clone(), file: self.inner.open(name)? })
     }
 
     fn create(&self, name: &str) -> io::Result<TurnFile> {
-        self.yield_before_call(&format!("create {name}"));
+        self.begin_call(&format!("create {name}"));
         Ok(TurnFile { folder: self.clone(), file: self.inner.create(name)? })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        // The caller holds the lock on the spare files of the log, so it must keep the turn.
-        self.trace_and_inject_faults(&format!("rename {from} to {to}"));
+        // The caller holds the lock on the log's spare segment files, so a thread switch could deadlock.
+        self.begin_call_without_yielding(&format!("rename {from} to {to}"));
         self.inner.rename(from, to)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         // The caller holds a lock here too, as in `rename`.
-        self.trace_and_inject_faults(&format!("remove {name}"));
+        self.begin_call_without_yielding(&format!("remove {name}"));
         self.inner.remove(name)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.yield_before_call("sync the folder");
+        self.begin_call("sync the folder");
         self.count_if_sync_failed(self.inner.sync())
     }
 
     fn sync_name(&self) -> io::Result<()> {
-        self.yield_before_call("sync the name of the folder");
+        self.begin_call("sync the name of the folder");
         self.count_if_sync_failed(self.inner.sync_name())
     }
 
@@ -180,12 +181,12 @@ impl FileBytes for TurnFile {
     }
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.folder.yield_before_call(&format!("write {} bytes at {offset}", bytes.len()));
+        self.folder.begin_call(&format!("write {} bytes at {offset}", bytes.len()));
         self.file.write(offset, bytes)
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.folder.yield_before_call("sync a file");
+        self.folder.begin_call("sync a file");
         self.folder.count_if_sync_failed(self.file.sync())
     }
 }

@@ -4,24 +4,18 @@ use core::time::Duration;
 
 use rivven_cluster::id::{NodeEpoch, NodeId};
 use rivven_cluster::partition::metadata::{Command, Election, FenceReason, Partition};
+use rivven_cluster::partition::replica::Replica;
 use rivven_cluster::partition::replica::io::{Acks, ProduceError};
-use rivven_cluster::partition::replica::{Replica, Stats};
 use rivven_cluster::primitives::to_usize;
 
-pub(super) use super::super::world::Packet;
-use super::super::world::{SETTINGS, World};
 use crate::cluster::world::identities::node_id;
+use crate::components::replicas::world::{EMPTY_LOG_END, Packet, SETTINGS, World};
 use crate::components::shared::Shared;
 
 /// Time after which a lagging replica is removed from the ISR.
 pub(super) const LAG_MAX: Duration = SETTINGS.lag_max;
-/// Timeout of a producer's request.
-const PRODUCE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Number of rounds after which nothing changes any more without a new event.
 const SETTLING_ROUNDS: usize = 12;
-
-/// End of the log on an empty disk, for [`Fixture::lose_disk`].
-pub(super) const EMPTY_LOG: u64 = 0;
 
 /// Result of a write.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -41,8 +35,15 @@ pub struct Fixture {
     world: World,
     /// Nodes that do not receive metadata.
     nodes_without_metadata: Vec<u64>,
-    /// Links that lose all messages, each as its sender and its recipient.
-    cut_links: Vec<(u64, u64)>,
+    /// Links that lose all messages.
+    cut_links: Vec<Link>,
+}
+
+/// One direction of the connection between two nodes.
+#[derive(PartialEq)]
+struct Link {
+    from: u64,
+    to: u64,
 }
 
 fn host_index(node: u64) -> usize {
@@ -73,6 +74,7 @@ impl Fixture {
         self.world.partition_metadata()
     }
 
+    /// Returns the in-sync replicas, in ascending order.
     pub(super) fn isr(&self) -> Vec<u64> {
         sorted_numbers(&self.partition_metadata().in_sync)
     }
@@ -85,7 +87,7 @@ impl Fixture {
         self.partition_metadata().leader.map(NodeId::value)
     }
 
-    pub(super) fn replica(&self, node: u64) -> &Replica {
+    fn replica(&self, node: u64) -> &Replica {
         self.world.hosts[host_index(node)].replica.as_ref().expect("it has a replica")
     }
 
@@ -93,8 +95,22 @@ impl Fixture {
         self.world.hosts[host_index(node)].replica.is_some()
     }
 
-    pub(super) fn stats(&self, node: u64) -> Stats {
-        *self.replica(node).stats()
+    pub(super) fn truncation_count(&self, node: u64) -> u64 {
+        self.replica(node).stats().cut
+    }
+
+    /// Returns how often a node has discarded its whole log.
+    pub(super) fn log_reset_count(&self, node: u64) -> u64 {
+        self.replica(node).stats().restarted
+    }
+
+    /// Returns how often a node has proposed to remove replicas from the ISR.
+    pub(super) fn isr_shrink_count(&self, node: u64) -> u64 {
+        self.replica(node).stats().put_out
+    }
+
+    pub(super) fn malformed_response_count(&self, node: u64) -> u64 {
+        self.replica(node).stats().answers_malformed
     }
 
     pub(super) fn high_watermark(&self, node: u64) -> u64 {
@@ -110,10 +126,6 @@ impl Fixture {
         self.world.hosts[host_index(node)].log.records.iter().map(|record| record.value).collect()
     }
 
-    fn commit_metadata(&mut self, command: Command) -> bool {
-        self.world.commit_metadata(command).is_ok()
-    }
-
     /// Elects a node as leader of the partition.
     pub(super) fn elect(&mut self, node: u64) {
         assert!(self.world.try_elect(Election::Designated(node_id(node))), "{node} can be elected");
@@ -124,36 +136,27 @@ impl Fixture {
     }
 
     pub(super) fn reassign_to(&mut self, nodes: &[u64]) {
-        let partition = self.world.partition_id;
-        let partition_epoch = self.partition_metadata().epoch;
-        let target = nodes.iter().map(|node| node_id(*node)).collect();
-        assert!(
-            self.commit_metadata(Command::StartReassignment { partition, epoch: partition_epoch, target }),
-            "it moves"
-        );
+        let target = nodes.iter().copied().map(node_id).collect();
+        assert!(self.world.try_start_reassignment(target), "it moves");
     }
 
     pub(super) fn cancel_reassignment(&mut self) {
-        let partition = self.world.partition_id;
-        let partition_epoch = self.partition_metadata().epoch;
-        assert!(
-            self.commit_metadata(Command::CancelReassignment { partition, epoch: partition_epoch }),
-            "it is taken back"
-        );
+        assert!(self.world.try_cancel_reassignment(), "it is taken back");
     }
 
     pub(super) fn set_min_in_sync(&mut self, min_in_sync: u16) {
         assert!(self.world.try_set_min_in_sync(min_in_sync), "it is configured");
     }
 
-    pub(super) fn shut_down(&mut self, node: u64) {
+    /// Begins a graceful shutdown, which removes a node from the ISR.
+    pub(super) fn begin_shutdown(&mut self, node: u64) {
         let node_metadata = self.world.metadata.node(node_id(node)).expect("it is registered");
-        let epoch = node_metadata.epoch;
-        let seen = node_metadata.changed;
-        assert!(
-            self.commit_metadata(Command::BeginShutdown { node: node_id(node), epoch, seen }),
-            "it may stop"
-        );
+        let command = Command::BeginShutdown {
+            node: node_id(node),
+            epoch: node_metadata.epoch,
+            seen: node_metadata.changed,
+        };
+        assert!(self.world.commit_metadata(command).is_ok(), "it may stop");
     }
 
     pub(super) fn fence(&mut self, node: u64) {
@@ -175,9 +178,9 @@ impl Fixture {
         self.world.check_invariants();
     }
 
-    /// Replaces a disk with one that has only the records before the offset `end`.
-    pub(super) fn lose_disk(&mut self, node: u64, end: u64) {
-        self.world.replace_disk(host_index(node), end);
+    /// Replaces a node's disk with an empty one.
+    pub(super) fn lose_disk(&mut self, node: u64) {
+        self.world.replace_disk(host_index(node), EMPTY_LOG_END);
     }
 
     /// Restarts a process, registers it and unfences it.
@@ -194,22 +197,21 @@ impl Fixture {
 
     /// Lets a node receive metadata again.
     pub(super) fn restore_metadata(&mut self, node: u64) {
-        self.nodes_without_metadata.retain(|other| *other != node);
+        self.nodes_without_metadata.retain(|cut_off_node| *cut_off_node != node);
     }
 
-    /// Cuts the connection between two nodes.
-    pub(super) fn cut_link(&mut self, one: u64, other: u64) {
-        self.cut_links.extend([(one, other), (other, one)]);
+    /// Cuts the connection between two nodes in both directions.
+    pub(super) fn cut_link(&mut self, node: u64, peer: u64) {
+        self.cut_links.extend([Link { from: node, to: peer }, Link { from: peer, to: node }]);
     }
 
     pub(super) fn restore_links(&mut self) {
         self.cut_links.clear();
     }
 
-    /// Writes a record to a node, and returns the record's value.
+    /// Writes a record to a node, and returns the record's unique value.
     pub(super) fn write_to_with_acks(&mut self, node: u64, acks: Acks) -> u64 {
-        let record_count = 1;
-        self.world.produce(host_index(node), acks, record_count, PRODUCE_TIMEOUT);
+        self.world.produce_one(host_index(node), acks);
         self.world.check_invariants();
         self.world.last_record_value
     }
@@ -219,15 +221,14 @@ impl Fixture {
         self.write_to_with_acks(node, Acks::All)
     }
 
-    /// Returns the result of a write.
+    /// Returns the result of the write of the record with this value.
     pub(super) fn outcome(&self, value: u64) -> WriteOutcome {
         // The ID of a request is the value of its record.
-        let Some((_, result)) =
-            self.world.produce_results.iter().find(|(request_id, _)| request_id.value() == value)
+        let Some(reply) = self.world.produce_replies.iter().find(|reply| reply.request_id.value() == value)
         else {
             return WriteOutcome::Pending;
         };
-        match result {
+        match reply.result {
             Ok(_) => WriteOutcome::Acknowledged,
             Err(ProduceError::NotLeader { .. } | ProduceError::NotEnoughReplicas { .. }) => {
                 WriteOutcome::Rejected
@@ -238,9 +239,7 @@ impl Fixture {
 
     /// Syncs everything in a node's log to its disk.
     pub(super) fn sync(&mut self, node: u64) {
-        // The first call may only start the sync, and the second completes it.
-        self.world.start_or_complete_sync(host_index(node));
-        self.world.start_or_complete_sync(host_index(node));
+        self.world.sync(host_index(node));
         self.world.check_invariants();
     }
 
@@ -251,16 +250,16 @@ impl Fixture {
 
     /// Lets a node apply all of the metadata.
     pub(super) fn apply_metadata(&mut self, node: u64) {
-        let latest_view_index = self.world.views.len() - 1;
+        let latest_view_index = self.world.latest_view_index();
         self.world.apply_view(host_index(node), latest_view_index);
         self.world.check_invariants();
     }
 
     /// Removes the matching messages from the network, and returns them.
-    pub(super) fn intercept(&mut self, matches: impl Fn(&Packet) -> bool) -> Vec<Packet> {
+    pub(super) fn intercept(&mut self, is_intercepted: impl Fn(&Packet) -> bool) -> Vec<Packet> {
         let packets = core::mem::take(&mut self.world.packets_in_flight);
         let (intercepted, remaining): (Vec<_>, Vec<_>) =
-            packets.into_iter().partition(|packet| matches(packet));
+            packets.into_iter().partition(|packet| is_intercepted(packet));
         self.world.packets_in_flight = remaining;
         intercepted.into_iter().map(Shared::into_inner).collect()
     }
@@ -293,14 +292,18 @@ impl Fixture {
     }
 
     fn is_deliverable(&self, packet: &Packet) -> bool {
-        let node_of = |host_index: usize| self.world.hosts[host_index].node.value();
+        let node_of = |index: usize| self.world.hosts[index].node.value();
+        let is_connected = |from: u64, to: u64| !self.cut_links.contains(&Link { from, to });
         match packet {
-            Packet::Fetch { from, to, .. } => !self.cut_links.contains(&(node_of(*from), node_of(*to))),
+            Packet::Fetch { from, to, .. } => is_connected(node_of(*from), node_of(*to)),
+            // A response does not name its sender, which is the leader of the fetch's epoch.
             Packet::Fetched { to, fetched, .. } => {
-                // The answer comes from the leader of that epoch.
-                let leader = self.world.leaders_by_epoch.get(&fetched.fetch.leader_epoch);
-                leader.is_none_or(|leader| !self.cut_links.contains(&(leader.value(), node_of(*to))))
+                match self.world.leaders_by_epoch.get(&fetched.fetch.leader_epoch) {
+                    Some(leader) => is_connected(leader.value(), node_of(*to)),
+                    None => true,
+                }
             }
+            // ISR proposals and their rejections take the same path as the metadata.
             Packet::Alter(alteration) => !self.nodes_without_metadata.contains(&alteration.leader.value()),
             Packet::Refused { to, .. } => !self.nodes_without_metadata.contains(&node_of(*to)),
         }
@@ -322,18 +325,19 @@ impl Fixture {
         }
     }
 
+    /// Runs [`SETTLING_ROUNDS`] rounds without an idle node. No time passes.
     pub(super) fn run_rounds(&mut self) {
         self.run_rounds_without(&[]);
     }
 
     /// Lets time pass, in which all nodes except `idle_nodes` do their work.
     pub(super) fn run_for_without(&mut self, duration: Duration, idle_nodes: &[u64]) {
-        const STEP: Duration = Duration::from_millis(50);
+        const TICK: Duration = Duration::from_millis(50);
         let mut remaining = duration;
         while !remaining.is_zero() {
-            self.world.advance_clock(STEP);
+            self.world.advance_clock(TICK);
             self.run_rounds_without(idle_nodes);
-            remaining = remaining.saturating_sub(STEP);
+            remaining = remaining.saturating_sub(TICK);
         }
     }
 
@@ -341,19 +345,18 @@ impl Fixture {
         self.run_for_without(duration, &[]);
     }
 
-    /// Advances the clock at once.
+    /// Advances the clock in one jump. Timers fire, but no node syncs or fetches.
     pub(super) fn advance_clock(&mut self, duration: Duration) {
         self.world.advance_clock(duration);
         self.world.check_invariants();
     }
 
-    /// Lets a leader trim the log before an offset.
-    pub(super) fn trim(&mut self, node: u64, start: u64) {
-        self.world.trim_to(host_index(node), start);
+    /// Lets a leader delete the records before `new_start`.
+    pub(super) fn trim(&mut self, node: u64, new_start: u64) {
+        self.world.trim_to(host_index(node), new_start);
         self.world.check_invariants();
     }
 
-    /// Returns the start of a node's log.
     pub(super) fn log_start(&self, node: u64) -> u64 {
         self.world.hosts[host_index(node)].log.start
     }

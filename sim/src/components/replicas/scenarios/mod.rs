@@ -1,5 +1,4 @@
-//! Known problems of replicated logs, each as a scripted scenario with a name: the order of events, and the required
-//! result.
+//! Scripted scenarios for the known pitfalls of replicated logs. Each fixes the order of events and the required result.
 //!
 //! The scenarios use the same simulated cluster as the random runs, and all its checks run after each event. Nothing
 //! is random here. There are five nodes. The partition has replicas on the first three, two of which must be in sync,
@@ -13,7 +12,7 @@ pub use self::fixture::Fixture;
 
 /// A scripted scenario.
 pub struct Scenario {
-    /// Name of the scenario.
+    /// The name by which `--scenario` selects it.
     pub name: &'static str,
     script: fn(&mut Fixture),
 }
@@ -71,7 +70,7 @@ impl Scenario {
     ///
     /// # Panics
     ///
-    /// Panics if a rule is broken.
+    /// Panics if an invariant is violated, or the result is not the required one.
     pub fn run(&self, verbose: bool) {
         let mut fixture = Fixture::new(verbose);
         (self.script)(&mut fixture);

@@ -1,13 +1,14 @@
 //! Scenarios about replication: lagging followers, lost proposals, elections and truncation.
 //!
-//! The fixture's methods take the number of a node first. At the start, node 1 leads, and the nodes 2 and 3 follow. Among
-//! a replica's counters, `cut` counts truncations of its log, and `put_out` counts its proposals to shrink the ISR.
+//! Numbers that are passed to the fixture are node IDs. At the start, node 1 leads, and the nodes 2 and 3 follow. A write returns
+//! the unique value of its record. Methods that end in `_without` keep the listed nodes idle.
 
 use core::time::Duration;
 
 use rivven_cluster::partition::replica::io::Acks;
 
 use super::fixture::{Fixture, LAG_MAX, WriteOutcome};
+use crate::components::replicas::world::Packet;
 
 /// Lets node 3 lag until it is removed from the ISR.
 fn drop_node_3_from_isr(fixture: &mut Fixture) {
@@ -17,8 +18,9 @@ fn drop_node_3_from_isr(fixture: &mut Fixture) {
 }
 
 /// Lets node 3 catch up until the leader proposes to add it to the ISR. Returns the proposal, which is held back.
-fn propose_node_3_for_isr(fixture: &mut Fixture) -> Vec<super::fixture::Packet> {
-    for _ in 0..6 {
+fn propose_node_3_for_isr(fixture: &mut Fixture) -> Vec<Packet> {
+    const FETCHES_MAX: usize = 6;
+    for _ in 0..FETCHES_MAX {
         fixture.apply_metadata(3);
         fixture.sync(3);
         fixture.send_fetch_from(3);
@@ -38,11 +40,8 @@ pub(super) fn isr_expansion_in_flight(fixture: &mut Fixture) {
     let high_watermark_before = fixture.high_watermark(1);
     let value = fixture.write_to(1);
     fixture.run_rounds_without(&[3]);
-    assert_eq!(
-        (fixture.outcome(value), fixture.high_watermark(1)),
-        (WriteOutcome::Pending, high_watermark_before),
-        "it waits for node 3"
-    );
+    assert_eq!(fixture.outcome(value), WriteOutcome::Pending, "it waits for node 3");
+    assert_eq!(fixture.high_watermark(1), high_watermark_before, "it waits for node 3");
     fixture.deliver(proposal);
     assert_eq!(fixture.isr(), [1, 2, 3]);
     fixture.crash(1);
@@ -50,7 +49,7 @@ pub(super) fn isr_expansion_in_flight(fixture: &mut Fixture) {
     fixture.elect(3);
     fixture.run_rounds_without(&[1]);
     assert_eq!(fixture.log_values(3).len(), 1, "a leader has what was committed, and need not have more");
-    assert_eq!(fixture.stats(2).cut, 1);
+    assert_eq!(fixture.truncation_count(2), 1);
 }
 
 /// The leader's proposal to remove node 3 from the ISR is lost. Nothing is acknowledged until the leader has repeated
@@ -59,17 +58,21 @@ pub(super) fn lost_isr_shrink(fixture: &mut Fixture) {
     let value = fixture.write_to(1);
     fixture.run_rounds_without(&[3]);
     fixture.advance_clock(LAG_MAX * 2);
-    assert!(!fixture.intercept(Fixture::is_isr_proposal).is_empty(), "it asks");
+    let lost_proposals = fixture.intercept(Fixture::is_isr_proposal);
+    assert!(!lost_proposals.is_empty(), "it asks");
     fixture.run_rounds_without(&[3]);
-    assert_eq!((fixture.outcome(value), fixture.isr()), (WriteOutcome::Pending, vec![1, 2, 3]));
+    assert_eq!(fixture.outcome(value), WriteOutcome::Pending);
+    assert_eq!(fixture.isr(), [1, 2, 3]);
     fixture.advance_clock(LAG_MAX * 2);
     fixture.run_rounds_without(&[3]);
-    assert_eq!((fixture.outcome(value), fixture.isr()), (WriteOutcome::Acknowledged, vec![1, 2]));
+    assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
+    assert_eq!(fixture.isr(), [1, 2]);
 }
 
 /// Node 3 is fenced while the proposal to add it is in flight, so the proposal is rejected. A second copy of it
-/// arrives when node 3 is unfenced again. The leader waits for node 3 as long as that copy may be accepted. The
-/// proposal that voids the copy arrives before or after the copy.
+/// arrives when node 3 is unfenced again. The leader waits for node 3 as long as that copy may be accepted.
+///
+/// After the rejection, the leader sends a proposal that only invalidates its earlier ones. It arrives before or after the copy.
 pub(super) fn duplicated_isr_expansion(fixture: &mut Fixture) {
     for is_invalidated_first in [false, true] {
         drop_node_3_from_isr(fixture);
@@ -87,15 +90,17 @@ pub(super) fn duplicated_isr_expansion(fixture: &mut Fixture) {
             fixture.deliver_all();
         }
         assert_eq!(fixture.outcome(value), WriteOutcome::Pending, "node 3 may still be admitted");
-        let (first, second) = if is_invalidated_first {
-            (invalidating_proposal, proposal)
+        if is_invalidated_first {
+            fixture.deliver(invalidating_proposal);
+            fixture.deliver(proposal);
         } else {
-            (proposal, invalidating_proposal)
-        };
-        fixture.deliver(first.into_iter().chain(second));
+            fixture.deliver(proposal);
+            fixture.deliver(invalidating_proposal);
+        }
         assert_eq!(fixture.isr().contains(&3), !is_invalidated_first);
         fixture.run_for(LAG_MAX);
-        assert_eq!((fixture.outcome(value), fixture.isr()), (WriteOutcome::Acknowledged, vec![1, 2, 3]));
+        assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
+        assert_eq!(fixture.isr(), [1, 2, 3]);
     }
 }
 
@@ -104,21 +109,22 @@ pub(super) fn leader_cut_off(fixture: &mut Fixture) {
     let committed_value = fixture.write_to(1);
     fixture.run_rounds();
     fixture.cut_off_metadata(1);
+    // Node 2 becomes the leader.
     fixture.fence(1);
     fixture.run_rounds();
     let uncommitted_value = fixture.write_to(1);
     let value = fixture.write_to(2);
     fixture.run_for(LAG_MAX * 3);
-    assert_eq!(
-        (fixture.outcome(uncommitted_value), fixture.outcome(value)),
-        (WriteOutcome::Pending, WriteOutcome::Acknowledged)
-    );
-    assert_eq!((fixture.leader(), fixture.isr()), (Some(2), vec![2, 3]));
+    assert_eq!(fixture.outcome(uncommitted_value), WriteOutcome::Pending);
+    assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
+    assert_eq!(fixture.leader(), Some(2));
+    assert_eq!(fixture.isr(), [2, 3]);
     fixture.restore_metadata(1);
     fixture.unfence(1);
     fixture.run_rounds();
     assert_eq!(fixture.outcome(uncommitted_value), WriteOutcome::Ambiguous);
-    assert_eq!((fixture.log_values(1), fixture.stats(1).cut), (vec![committed_value, value], 1));
+    assert_eq!(fixture.log_values(1), [committed_value, value]);
+    assert_eq!(fixture.truncation_count(1), 1);
 }
 
 /// A leader that cannot reach one follower continues without it after the lag timeout.
@@ -128,7 +134,8 @@ pub(super) fn follower_cut_off(fixture: &mut Fixture) {
     fixture.run_rounds();
     assert_eq!(fixture.outcome(value), WriteOutcome::Pending);
     fixture.run_for(LAG_MAX * 2);
-    assert_eq!((fixture.outcome(value), fixture.isr()), (WriteOutcome::Acknowledged, vec![1, 2]));
+    assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
+    assert_eq!(fixture.isr(), [1, 2]);
     fixture.restore_links();
     fixture.run_for(LAG_MAX);
     assert_eq!(fixture.isr(), [1, 2, 3]);
@@ -153,10 +160,8 @@ pub(super) fn elections_without_writes(fixture: &mut Fixture) {
     for node in [1, 2, 3] {
         let expected_truncations = if node == 1 { 1 } else { 0 };
         assert_eq!(fixture.log_values(node), [committed_value, value]);
-        assert_eq!(
-            (fixture.stats(node).cut, fixture.stats(node).answers_malformed),
-            (expected_truncations, 0)
-        );
+        assert_eq!(fixture.truncation_count(node), expected_truncations);
+        assert_eq!(fixture.malformed_response_count(node), 0);
     }
 }
 
@@ -165,11 +170,13 @@ pub(super) fn elections_without_writes(fixture: &mut Fixture) {
 pub(super) fn outdated_high_watermark(fixture: &mut Fixture) {
     fixture.write_to(1);
     fixture.run_rounds();
+    // Node 3 leaves the ISR. It still copies the second record.
     fixture.fence(3);
     fixture.run_rounds();
     let second_value = fixture.write_to(1);
     fixture.run_rounds();
-    assert_eq!((fixture.outcome(second_value), fixture.log_end(3)), (WriteOutcome::Acknowledged, 2));
+    assert_eq!(fixture.outcome(second_value), WriteOutcome::Acknowledged);
+    assert_eq!(fixture.log_end(3), 2);
     // Node 2 has the third record, and reports it. The answer to that fetch does not arrive.
     let third_value = fixture.write_to(1);
     fixture.sync(1);
@@ -181,19 +188,22 @@ pub(super) fn outdated_high_watermark(fixture: &mut Fixture) {
     assert_eq!(fixture.outcome(third_value), WriteOutcome::Acknowledged);
     assert_eq!(fixture.high_watermark(1), 3);
     assert_eq!(fixture.high_watermark(2), 2);
+    // Node 2 becomes the leader, with a high watermark that does not cover the third record.
     fixture.unfence(3);
     fixture.crash(1);
     fixture.fence(1);
     fixture.apply_metadata(2);
     fixture.apply_metadata(3);
-    assert_eq!((fixture.leader(), fixture.log_end(3)), (Some(2), fixture.high_watermark(2)));
+    assert_eq!(fixture.leader(), Some(2));
+    assert_eq!(fixture.log_end(3), fixture.high_watermark(2));
     fixture.send_fetch_from(3);
     let held_packets = fixture
         .deliver_all_except(|packet| Fixture::is_fetch_response(packet) || Fixture::is_isr_proposal(packet));
     assert!(!held_packets.iter().any(Fixture::is_isr_proposal), "node 3 lacks what node 1 has committed");
     fixture.deliver(held_packets);
     fixture.run_rounds_without(&[1]);
-    assert_eq!((fixture.isr(), fixture.high_watermark(2)), (vec![2, 3], 3));
+    assert_eq!(fixture.isr(), [2, 3]);
+    assert_eq!(fixture.high_watermark(2), 3);
 }
 
 /// Nothing is written while too few replicas are in sync. A record that was appended just before is committed once,
@@ -203,7 +213,8 @@ pub(super) fn too_few_in_sync(fixture: &mut Fixture) {
     fixture.fence(3);
     fixture.apply_metadata(1);
     let rejected_value = fixture.write_to(1);
-    assert_eq!((fixture.outcome(rejected_value), fixture.log_end(1)), (WriteOutcome::Rejected, 0));
+    assert_eq!(fixture.outcome(rejected_value), WriteOutcome::Rejected);
+    assert_eq!(fixture.log_end(1), 0);
     fixture.unfence(2);
     fixture.unfence(3);
     fixture.run_for(LAG_MAX);
@@ -211,18 +222,21 @@ pub(super) fn too_few_in_sync(fixture: &mut Fixture) {
     fixture.fence(2);
     fixture.fence(3);
     fixture.apply_metadata(1);
-    assert_eq!((fixture.outcome(ambiguous_value), fixture.log_end(1)), (WriteOutcome::Ambiguous, 1));
+    assert_eq!(fixture.outcome(ambiguous_value), WriteOutcome::Ambiguous);
+    assert_eq!(fixture.log_end(1), 1);
     fixture.unfence(2);
     fixture.unfence(3);
     fixture.run_for(LAG_MAX);
-    assert_eq!((fixture.log_values(1), fixture.high_watermark(1)), (vec![ambiguous_value], 1));
+    assert_eq!(fixture.log_values(1), [ambiguous_value]);
+    assert_eq!(fixture.high_watermark(1), 1);
 }
 
 /// A record that only the leader acknowledged is lost with the leader. No consumer has read it.
 pub(super) fn leader_only_write(fixture: &mut Fixture) {
     let lost_value = fixture.write_to_with_acks(1, Acks::Leader);
     fixture.sync(1);
-    assert_eq!((fixture.outcome(lost_value), fixture.high_watermark(1)), (WriteOutcome::Acknowledged, 0));
+    assert_eq!(fixture.outcome(lost_value), WriteOutcome::Acknowledged);
+    assert_eq!(fixture.high_watermark(1), 0);
     fixture.crash(1);
     fixture.fence(1);
     fixture.run_rounds_without(&[1]);
@@ -230,7 +244,8 @@ pub(super) fn leader_only_write(fixture: &mut Fixture) {
     fixture.run_rounds_without(&[1]);
     fixture.restart(1);
     fixture.run_for(LAG_MAX);
-    assert_eq!((fixture.log_values(1), fixture.outcome(value)), (vec![value], WriteOutcome::Acknowledged));
+    assert_eq!(fixture.log_values(1), [value]);
+    assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
 }
 
 /// While nothing can be committed, every replica has all committed records. A replica that does not keep up must not
@@ -245,6 +260,7 @@ pub(super) fn stalled_high_watermark(fixture: &mut Fixture) {
     fixture.apply_metadata(1);
     fixture.apply_metadata(2);
     fixture.advance_clock(LAG_MAX * 2);
+    // Node 2 keeps fetching, but gets no response and thus never catches up.
     for _ in 0..20 {
         fixture.advance_clock(LAG_MAX / 2);
         fixture.send_fetch_from(2);
@@ -273,7 +289,7 @@ pub(super) fn leader_trims_past_follower(fixture: &mut Fixture) {
     fixture.run_for(LAG_MAX);
     assert_eq!(fixture.log_start(3), new_log_start);
     assert_eq!(fixture.high_watermark(3), 3);
-    assert_eq!(fixture.stats(3).restarted, 1);
+    assert_eq!(fixture.log_reset_count(3), 1);
     assert_eq!(fixture.isr(), [1, 2, 3]);
 }
 
@@ -283,7 +299,8 @@ pub(super) fn clock_jumps(fixture: &mut Fixture) {
     fixture.run_rounds();
     fixture.advance_clock(Duration::from_secs(3600));
     fixture.run_rounds();
-    assert_eq!((fixture.isr(), fixture.stats(1).put_out), (vec![1, 2, 3], 0));
+    assert_eq!(fixture.isr(), [1, 2, 3]);
+    assert_eq!(fixture.isr_shrink_count(1), 0);
 }
 
 /// A new leader appends a record before any follower could fetch from it. No follower lags because of that.
@@ -294,13 +311,15 @@ pub(super) fn first_write_after_election(fixture: &mut Fixture) {
     fixture.elect(2);
     fixture.apply_metadata(2);
     let value = fixture.write_to(2);
+    // A follower that has not fetched from the new leader yet has half of the lag timeout.
     fixture.advance_clock(LAG_MAX / 2 - Duration::from_millis(50));
     assert!(fixture.intercept(Fixture::is_isr_proposal).is_empty(), "no replica is dropped from the ISR");
     fixture.run_rounds();
-    assert_eq!((fixture.outcome(value), fixture.stats(2).put_out), (WriteOutcome::Acknowledged, 0));
+    assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
+    assert_eq!(fixture.isr_shrink_count(2), 0);
 }
 
-/// A follower never fetches from a new leader. It leaves the ISR before a call with the default timeout fails.
+/// A follower never fetches from a new leader. It leaves the ISR before the full lag timeout has passed.
 pub(super) fn follower_never_fetches(fixture: &mut Fixture) {
     fixture.write_to(1);
     fixture.run_rounds();
@@ -308,5 +327,6 @@ pub(super) fn follower_never_fetches(fixture: &mut Fixture) {
     fixture.apply_metadata(2);
     let value = fixture.write_to(2);
     fixture.run_for_without(LAG_MAX * 3 / 4, &[3]);
-    assert_eq!((fixture.isr(), fixture.outcome(value)), (vec![1, 2], WriteOutcome::Acknowledged));
+    assert_eq!(fixture.isr(), [1, 2]);
+    assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
 }

@@ -1,9 +1,9 @@
-//! Scenarios about processes, disks and nodes that are lost and return.
+//! Scenarios about restarts, lost disks and reassignments.
 //!
-//! The fixture's methods take the number of a node first. At the start, node 1 leads, the nodes 2 and 3 follow, and the
-//! nodes 4 and 5 have no replica.
+//! Numbers that are passed to the fixture are node IDs. At the start, node 1 leads, the nodes 2 and 3 follow, and the nodes 4 and
+//! 5 have no replica. A write returns the unique value of its record. Methods that end in `_without` keep the listed nodes idle.
 
-use super::fixture::{EMPTY_LOG, Fixture, LAG_MAX, WriteOutcome};
+use super::fixture::{Fixture, LAG_MAX, WriteOutcome};
 use crate::cluster::world::identities::node_id;
 
 /// A node sends a fetch, then crashes and loses its disk. The fetch arrives late, and is ignored (KIP-903).
@@ -14,19 +14,21 @@ pub(super) fn late_fetch_of_a_lost_disk(fixture: &mut Fixture) {
     let late_fetches = fixture.intercept(|packet| Fixture::is_fetch_from(packet, 3));
     assert_eq!(late_fetches.len(), 1);
     fixture.crash(3);
-    fixture.lose_disk(3, EMPTY_LOG);
+    fixture.lose_disk(3);
     fixture.restart(3);
     fixture.apply_metadata(1);
     assert_eq!(fixture.isr(), [1, 2]);
     fixture.deliver(late_fetches);
     assert!(fixture.intercept(Fixture::is_isr_proposal).is_empty(), "another process said that");
     fixture.run_for(LAG_MAX);
-    assert_eq!((fixture.isr(), fixture.log_end(3)), (vec![1, 2, 3], 1));
+    assert_eq!(fixture.isr(), [1, 2, 3]);
+    assert_eq!(fixture.log_end(3), 1);
 }
 
 /// A node crashes and loses its disk while the proposal to add it to the ISR is in flight.
 pub(super) fn restart_during_isr_expansion(fixture: &mut Fixture) {
     fixture.write_to(1);
+    // Node 3 drops out of the ISR, and then catches up.
     fixture.run_for_without(LAG_MAX * 2, &[3]);
     fixture.apply_metadata(3);
     let mut held_proposals = Vec::new();
@@ -37,30 +39,33 @@ pub(super) fn restart_during_isr_expansion(fixture: &mut Fixture) {
     }
     let old_node_epoch = fixture.node_epoch(3);
     fixture.crash(3);
-    fixture.lose_disk(3, EMPTY_LOG);
+    fixture.lose_disk(3);
     fixture.restart(3);
     assert!(fixture.node_epoch(3) > old_node_epoch);
     fixture.deliver(held_proposals);
     assert_eq!(fixture.isr(), [1, 2], "that was said of another process");
     fixture.run_for(LAG_MAX * 2);
-    assert_eq!((fixture.isr(), fixture.log_end(3)), (vec![1, 2, 3], 1));
+    assert_eq!(fixture.isr(), [1, 2, 3]);
+    assert_eq!(fixture.log_end(3), 1);
 }
 
-/// Only the leader is left in sync, and loses its disk. An eligible replica, which was in sync before, has all
+/// Only the leader is left in sync, and loses its disk. An eligible leader replica (KIP-966), which was in sync before, has all
 /// acknowledged records.
 pub(super) fn last_in_sync_loses_disk(fixture: &mut Fixture) {
     let committed_value = fixture.write_to(1);
     fixture.run_rounds();
     let ambiguous_value = fixture.write_to(1);
     fixture.run_for_without(LAG_MAX * 2, &[2, 3]);
-    assert_eq!((fixture.isr(), fixture.outcome(ambiguous_value)), (vec![1], WriteOutcome::Ambiguous));
+    assert_eq!(fixture.isr(), [1]);
+    assert_eq!(fixture.outcome(ambiguous_value), WriteOutcome::Ambiguous);
     fixture.crash(1);
-    fixture.lose_disk(1, EMPTY_LOG);
+    fixture.lose_disk(1);
     fixture.fence(1);
     assert!(matches!(fixture.leader(), Some(2 | 3)), "who was eligible leads");
     fixture.restart(1);
     fixture.run_for(LAG_MAX);
-    assert_eq!((fixture.log_values(1), fixture.isr()), (vec![committed_value], vec![1, 2, 3]));
+    assert_eq!(fixture.log_values(1), [committed_value]);
+    assert_eq!(fixture.isr(), [1, 2, 3]);
 }
 
 /// All replicas lose power, and the last one in sync also loses its disk. There is no leader until a replica returns
@@ -68,11 +73,12 @@ pub(super) fn last_in_sync_loses_disk(fixture: &mut Fixture) {
 pub(super) fn all_lose_power(fixture: &mut Fixture) {
     let committed_value = fixture.write_to(1);
     fixture.run_rounds();
+    // Node 3 drops out while the ISR falls below its minimum size, so it stays eligible. Node 2 does not.
     for node in [2, 3, 1] {
         fixture.crash(node);
         fixture.fence(node);
     }
-    fixture.lose_disk(1, EMPTY_LOG);
+    fixture.lose_disk(1);
     fixture.restart(1);
     assert_eq!(fixture.leader(), None, "it lacks what was acknowledged");
     fixture.restart(3);
@@ -88,15 +94,18 @@ pub(super) fn no_complete_replica_is_left(fixture: &mut Fixture) {
     for node in [1, 2, 3] {
         fixture.crash(node);
         fixture.fence(node);
-        fixture.lose_disk(node, EMPTY_LOG);
+        fixture.lose_disk(node);
     }
     for node in [1, 2, 3] {
         fixture.restart(node);
     }
     let partition = fixture.partition_metadata();
-    assert_eq!((partition.leader, partition.in_sync.len(), partition.eligible.len()), (None, 0, 0));
+    assert_eq!(partition.leader, None);
+    assert!(partition.in_sync.is_empty());
+    assert!(partition.eligible.is_empty());
     fixture.elect_uncleanly(2);
-    assert!(fixture.leader() == Some(2) && fixture.partition_metadata().is_recovering);
+    assert_eq!(fixture.leader(), Some(2));
+    assert!(fixture.partition_metadata().is_recovering);
     fixture.run_for(LAG_MAX);
     assert!(!fixture.partition_metadata().is_recovering);
     assert_eq!(fixture.isr(), [1, 2, 3]);
@@ -109,9 +118,10 @@ pub(super) fn lowered_min_in_sync(fixture: &mut Fixture) {
     fixture.run_rounds();
     fixture.fence(2);
     fixture.fence(3);
+    // Node 3 has left the ISR when it was at its minimum size, so it has all committed records.
     assert_eq!(fixture.partition_metadata().eligible, [node_id(3)]);
     fixture.set_min_in_sync(1);
-    assert_eq!(fixture.partition_metadata().eligible.len(), 0);
+    assert!(fixture.partition_metadata().eligible.is_empty());
     fixture.apply_metadata(1);
     let value = fixture.write_to(1);
     fixture.run_rounds_without(&[2, 3]);
@@ -143,7 +153,8 @@ pub(super) fn replica_removed_and_added(fixture: &mut Fixture) {
     assert!(!fixture.isr().contains(&3));
     fixture.restore_metadata(3);
     fixture.run_for(LAG_MAX);
-    assert_eq!((fixture.replicas(), fixture.isr()), (vec![1, 2, 3], vec![1, 2, 3]));
+    assert_eq!(fixture.replicas(), [1, 2, 3]);
+    assert_eq!(fixture.isr(), [1, 2, 3]);
     assert_eq!(fixture.log_values(3), fixture.log_values(1));
 }
 
@@ -158,7 +169,8 @@ pub(super) fn leader_crashes_during_reassignment(fixture: &mut Fixture) {
     fixture.crash(1);
     fixture.fence(1);
     fixture.run_for(LAG_MAX * 2);
-    assert_eq!((fixture.replicas(), fixture.isr()), (vec![3, 4, 5], vec![3, 4, 5]));
+    assert_eq!(fixture.replicas(), [3, 4, 5]);
+    assert_eq!(fixture.isr(), [3, 4, 5]);
     assert!(!fixture.has_replica(2), "its log is deleted");
     fixture.restart(1);
     fixture.run_rounds();
@@ -179,7 +191,8 @@ pub(super) fn reassignment_target_crashes(fixture: &mut Fixture) {
     assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
     fixture.cancel_reassignment();
     fixture.run_rounds();
-    assert_eq!((fixture.replicas(), fixture.isr()), (vec![1, 2, 3], vec![1, 2, 3]));
+    assert_eq!(fixture.replicas(), [1, 2, 3]);
+    assert_eq!(fixture.isr(), [1, 2, 3]);
 }
 
 /// A reassignment removes the leader. Another replica leads in a later epoch, and what the old leader still appends
@@ -188,6 +201,7 @@ pub(super) fn reassignment_removes_leader(fixture: &mut Fixture) {
     let committed_value = fixture.write_to(1);
     fixture.run_rounds();
     let old_leader_epoch = fixture.partition_metadata().leader_epoch;
+    // Node 1 learns that the reassignment has begun, but not that it completes.
     fixture.reassign_to(&[2, 3, 4]);
     fixture.apply_metadata(1);
     fixture.run_rounds_without(&[1]);
@@ -196,7 +210,8 @@ pub(super) fn reassignment_removes_leader(fixture: &mut Fixture) {
     fixture.cut_off_metadata(1);
     fixture.run_for(LAG_MAX);
     assert_eq!(fixture.replicas(), [2, 3, 4]);
-    assert!(fixture.partition_metadata().leader_epoch > old_leader_epoch && fixture.leader() != Some(1));
+    assert!(fixture.partition_metadata().leader_epoch > old_leader_epoch);
+    assert_ne!(fixture.leader(), Some(1));
     let uncommitted_value = fixture.write_to(1);
     fixture.run_for(LAG_MAX);
     assert_eq!(fixture.outcome(uncommitted_value), WriteOutcome::Pending);
@@ -211,10 +226,11 @@ pub(super) fn reassignment_removes_leader(fixture: &mut Fixture) {
 pub(super) fn rolling_restart(fixture: &mut Fixture) {
     let mut values = Vec::new();
     for node in [1, 2, 3] {
-        fixture.shut_down(node);
+        fixture.begin_shutdown(node);
         fixture.run_rounds();
         let leader = fixture.leader().expect("a leader");
-        assert!(leader != node && fixture.isr().len() == 2);
+        assert_ne!(leader, node);
+        assert_eq!(fixture.isr().len(), 2);
         let value = fixture.write_to(leader);
         fixture.run_rounds();
         assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
@@ -241,11 +257,10 @@ pub(super) fn leader_skips_metadata(fixture: &mut Fixture) {
         fixture.apply_metadata(node);
     }
     fixture.deliver(late_fetches);
-    assert_eq!((fixture.high_watermark(1), fixture.outcome(value)), (0, WriteOutcome::Pending));
+    assert_eq!(fixture.high_watermark(1), 0);
+    assert_eq!(fixture.outcome(value), WriteOutcome::Pending);
     fixture.run_rounds();
-    assert_eq!(
-        (fixture.high_watermark(1), fixture.outcome(value)),
-        (1, WriteOutcome::Acknowledged),
-        "its producers wait on"
-    );
+    assert_eq!(fixture.high_watermark(1), 1);
+    // The write has stayed pending, because node 1 never saw that it had lost the leadership.
+    assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged, "its producers wait on");
 }
