@@ -18,7 +18,7 @@ use crate::node::executor::{TaskKind, calls};
 use crate::node::parts::node_core::Core;
 use crate::node::protocol::job::StateDigest;
 use crate::node::protocol::message::HashPoll;
-use crate::node::upgrades::features::outdated;
+use crate::node::upgrades::features::check_level_supported;
 use crate::node::{Event, Halt, StateMachineFailure};
 use crate::raft::{self, Content, Entry, Position, Raft};
 
@@ -165,7 +165,7 @@ impl Core<'_> {
 
     /// Halts the node if the cluster's feature level is higher than it understands. Returns whether the level is too high.
     pub(super) fn halt_if_outdated(&mut self) -> bool {
-        let Some(outdated) = outdated(&self.cx) else { return false };
+        let Err(outdated) = check_level_supported(&self.cx) else { return false };
         if self.halted.is_none() {
             self.halt(Halt::Outdated(outdated));
         }

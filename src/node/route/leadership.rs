@@ -1,4 +1,6 @@
-//! Collects the fitness that this node reports to its leader from the parts that measure it.
+//! Measures this node's [`Fitness`] to lead: the latency that commands would have at it, and any condition that rules it out.
+//!
+//! Followers report their fitness to the leader, which transfers the leadership if another voter would serve better.
 
 use core::time::Duration;
 
@@ -9,44 +11,42 @@ use crate::node::protocol::fitness::Fitness;
 use crate::node::protocol::message::PeerMessage;
 
 impl Core<'_> {
-    /// Executor, disk, throttle and readiness -> leadership: reviews the leadership, if that is due.
+    /// Runs the periodic leadership review, in which a follower reports its fitness and a leader considers resigning.
     pub(in crate::node) fn review_leadership(&mut self) {
-        if self.state.leadership.is_review_due(&self.cx) {
-            let fitness = self.measure_fitness();
-            let queued_command_count = self.state.proposals.throttle.len();
-            self.state.leadership.review(
-                &mut self.cx,
-                &self.state.member_tracker,
-                fitness,
-                queued_command_count,
-            );
-            if self.accepts_only_deletions() {
-                self.report_command_limit();
-            }
+        if !self.state.leadership.is_review_due(&self.cx) {
+            return;
+        }
+        let fitness = self.measure_fitness();
+        let queued_command_count = self.state.proposals.throttle.len();
+        self.state.leadership.review(&mut self.cx, &self.state.member_tracker, fitness, queued_command_count);
+        let is_disk_full = self.accepts_only_deletions();
+        if is_disk_full {
+            self.report_command_limit();
         }
     }
 
-    /// Log and database -> leader: names the length of the longest command for which a full disk has space.
+    /// Sends the leader the length of the longest command that still fits on this node's full disk.
     fn report_command_limit(&mut self) {
         let Core { cx, state, .. } = self;
-        let log_limit = state.snapshots.command_limit();
-        let database_limit = cx.database.resources.command_limit;
-        let limit = [log_limit, database_limit].into_iter().flatten().min();
+        let log_limit_bytes = state.snapshots.command_limit();
+        let database_limit_bytes = cx.database.resources.command_limit;
+        let limit_bytes = [log_limit_bytes, database_limit_bytes].into_iter().flatten().min();
         if let Some(leader) = cx.leader()
             && !cx.is_leader()
             && cx.can_send()
         {
-            cx.send_to(leader, PeerMessage::CommandLimit(limit));
+            cx.send_to(leader, PeerMessage::CommandLimit(limit_bytes));
         }
     }
 
-    /// Returns why this node is not fit to lead.
+    /// Returns why this node would be a poor leader, including being slow, or `None` if it is fit.
     pub(in crate::node) fn unfitness(&self) -> Option<Unfitness> {
-        self.measure_fitness().unfitness(&self.cx.config.timing, self.state.proposals.throttle.len())
+        let queued_command_count = self.state.proposals.throttle.len();
+        self.measure_fitness().unfitness(&self.cx.config.timing, queued_command_count)
     }
 
-    /// Returns what keeps this node from serving commands, however long they wait.
-    pub(super) fn obstacle(&self) -> Option<Unfitness> {
+    /// Returns the condition that rules this node out as the leader, if any. Being slow is not such a condition.
+    pub(super) fn leadership_obstacle(&self) -> Option<Unfitness> {
         if self.cx.lacks_state {
             Some(Unfitness::LacksState)
         } else if self.state.leaving.since.is_some() {
@@ -65,15 +65,16 @@ impl Core<'_> {
         let command_time = state.proposals.throttle.average_command_time();
         let unapplied_entry_count =
             saturating_u32(cx.last_index().value().saturating_sub(cx.applied.value()));
-        // A follower that receives no entries has nothing to apply, but lags nonetheless.
-        let log_lag =
+        // A follower that receives no entries has no backlog, but lags nonetheless. A lag of one election timeout makes it unfit.
+        let replication_lag =
             if state.readiness.is_lagging_follower(cx) { cx.election_timeout_max() } else { Duration::ZERO };
         let backlog_time = command_time.saturating_mul(unapplied_entry_count);
         Fitness {
-            obstacle: self.obstacle(),
-            lag: state.executor.node_specific_lag(cx).max(backlog_time).max(log_lag),
+            obstacle: self.leadership_obstacle(),
+            lag: state.executor.node_specific_lag(cx).max(backlog_time).max(replication_lag),
             command_time,
             sync_time: state.diagnosis.fastest_write_time(cx),
+            // The other fields are not measured. The leadership review sets them.
             ..Fitness::default()
         }
     }

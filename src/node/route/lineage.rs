@@ -1,4 +1,7 @@
-//! Routes the greetings of other lineages, and stops a node that a later generation has superseded.
+//! Halts a node whose cluster was superseded by a forced recovery or a restore.
+//!
+//! Each recovery or restore begins a new *generation* of the cluster. A *lineage* is a cluster ID with a generation, and nodes
+//! exchange theirs in a handshake, the [`Greeting`]. A *sighting* is evidence that a later generation exists.
 
 use crate::base::id::NodeId;
 use crate::node::membership::lineage::GreetingOutcome;
@@ -10,7 +13,7 @@ use crate::node::recovery::marks;
 use crate::node::{Halt, Rejection, Superseded};
 
 impl Core<'_> {
-    /// Greeting -> lineages -> sightings or other clusters.
+    /// Compares a peer's lineage with this node's, and passes the outcome to the part that it concerns.
     pub(super) fn handle_greeting(&mut self, from: NodeId, greeting: &Greeting) {
         let Core { cx, state, .. } = self;
         match state.lineages.handle_greeting(cx, from, greeting) {
@@ -23,29 +26,30 @@ impl Core<'_> {
         }
     }
 
-    /// Readiness -> sightings -> the halt.
+    /// Runs the periodic review of the sightings, and halts the node if they show that a later generation has replaced it.
     pub(in crate::node) fn halt_if_superseded(&mut self) {
         let Core { cx, state, .. } = self;
         if !state.sightings.is_review_due(cx) {
             return;
         }
-        // An outdated directory may list a member that has moved or left.
-        let has_applied_log =
+        // The review needs a current member directory: an outdated one may list a member that has moved or left.
+        let has_applied_all_it_can =
             cx.lacks_state || cx.indexes().is_some_and(|indexes| cx.applied >= indexes.commit);
-        let cannot_learn_more = cx.leader().is_none() && has_applied_log;
-        let is_caught_up = state.readiness.check_caught_up(cx).is_ok() || cannot_learn_more;
+        let cannot_catch_up_further = cx.leader().is_none() && has_applied_all_it_can;
+        let is_caught_up = state.readiness.check_caught_up(cx).is_ok() || cannot_catch_up_further;
         if let Some(superseded) = state.sightings.review(cx, is_caught_up) {
             self.halt_as_superseded(superseded);
         }
     }
 
-    /// Checks that no other cluster would make this one lose a change.
+    /// Checks that this cluster may accept writes. They would be lost if it had to yield to an older cluster of the same name,
+    /// or to a later generation.
     pub(super) fn check_accepts_changes(&self) -> Result<(), Rejection> {
         self.state.other_clusters.check_accepts_writes(&self.cx)?;
         if self.state.sightings.expects_halt() { Err(Rejection::Busy) } else { Ok(()) }
     }
 
-    /// Halts for a later generation. The driver learns of it when the reason is durable.
+    /// Notifies the other members, writes the reason to the log, and halts. The halt is reported once that write is durable.
     fn halt_as_superseded(&mut self, superseded: Superseded) {
         announce_superseded(&mut self.cx, superseded.by);
         self.cx.gate.append_halt_entry(marks::encode_superseded(&superseded));
@@ -53,13 +57,13 @@ impl Core<'_> {
         self.flush();
     }
 
-    /// Store -> gate: continues with the writes that a node which has halted still waits for.
+    /// Continues writing after a halt, until the final batch, which holds the reason of the halt, is durable or has failed.
     pub(in crate::node) fn handle_store_result_after_halt(&mut self, result: &StoreResult) {
         if !self.cx.gate.awaits_final_batch() {
             return;
         }
-        if let StoreResult::Written(id) = result {
-            self.cx.gate.confirm_written(*id);
+        if let StoreResult::Written(write_id) = result {
+            self.cx.gate.confirm_written(*write_id);
             self.flush();
         } else if matches!(result, StoreResult::WriteFailed { .. }) {
             self.cx.gate.abandon_final_batch();

@@ -1,4 +1,8 @@
-//! Routes the steps of bootstrapping, joining and leaving a cluster between formation, the gate, Raft and the parts.
+//! Routes the steps of bootstrapping, joining and leaving a cluster.
+//!
+//! *Formation* is the protocol that bootstraps or joins a cluster, and its *standing* is its [`FormationState`]. The *gate*
+//! batches disk writes, and holds messages back until those are durable. A node asks to join with an *announcement*, which
+//! carries its [`Listing`]: its record in the member directory.
 
 use crate::base::id::NodeId;
 use crate::base::machine::Machine;
@@ -28,7 +32,7 @@ impl Core<'_> {
 
     pub(super) fn route_formation(&mut self, output: formation::Output) {
         match output {
-            formation::Output::Record(formation_state) => self.record_formation_state(formation_state),
+            formation::Output::Record(formation_state) => self.persist_formation_state(formation_state),
             formation::Output::Send { to, message } => self.send_formation(to, message),
             formation::Output::Refused(refusal) => self.cx.emit_event(Event::FormationRefused(refusal)),
         }
@@ -36,7 +40,7 @@ impl Core<'_> {
 
     /// Formation -> gate: makes a formation state durable before peers learn of it. A new member's first snapshot is
     /// written in the same batch.
-    fn record_formation_state(&mut self, formation_state: FormationState) {
+    fn persist_formation_state(&mut self, formation_state: FormationState) {
         let first_raft_state = match &formation_state {
             FormationState::Formed(voters) => {
                 Some(gate::first_state_of_new_cluster(self.initial_snapshot(voters)))
@@ -56,13 +60,14 @@ impl Core<'_> {
     /// Formation -> gate -> peers.
     fn send_formation(&mut self, to: Addressee, message: formation::Message) {
         let to = match to {
-            Addressee::Address(name) => Peer::Address(name),
+            Addressee::Address(address) => Peer::Address(address),
             Addressee::Node(node) => Peer::Node(node),
         };
+        // The message depends on no Raft `Ready`.
         self.cx.send_when_durable(to, PeerMessage::Formation(message), None);
     }
 
-    /// Formation -> raft: starts consensus when the membership of this node is durable, and halts a removed node.
+    /// Formation -> Raft: starts Raft if this node has bootstrapped or joined a cluster, and halts it if it was removed.
     pub(super) fn on_formation_state_durable(&mut self) {
         match self.cx.formation.standing() {
             FormationState::Formed(voters) => {
@@ -72,8 +77,10 @@ impl Core<'_> {
                 self.cx.emit_event(Event::Formed { voters: voters.voters().to_vec() });
             }
             FormationState::Joined { .. } => {
-                if let Some(first_state) = self.state.snapshots.first_state.take() {
-                    self.start_raft(first_state).expect("the leader's snapshot is a consistent first state");
+                if let Some(first_raft_state) = self.state.snapshots.first_state.take() {
+                    self.start_raft(first_raft_state)
+                        .expect("the leader's snapshot is a consistent first state");
+                    // `TakenIn` means admitted to the cluster.
                     self.cx.emit_event(Event::TakenIn);
                 }
             }
@@ -95,13 +102,15 @@ impl Core<'_> {
         let recovered = Recovered { snapshot, hard_state, entries: Vec::new() };
         self.start_raft(recovered).expect("the log of a new cluster is consistent");
         let raft = self.cx.raft.as_mut().expect("Raft has just started");
-        if let Some(delay) = self.first_election_timeout {
-            raft.campaign_after(delay);
+        if let Some(timeout) = self.first_election_timeout {
+            raft.campaign_after(timeout);
         }
         raft.campaign_if_alone();
     }
 
-    /// Announcement -> join, raft, transfers: the leader takes the next step that makes the announcing node a member.
+    /// Handles an announcement. The leader takes the next step towards making its sender a member, and responds.
+    ///
+    /// `log_state` says whether the sender's log is intact, new or lost.
     pub(super) fn take_join_step(
         &mut self,
         from: NodeId,
@@ -113,9 +122,9 @@ impl Core<'_> {
         if handle_announcement(cx, from, &listing) == AnnouncementOutcome::Handled {
             return;
         }
-        let token = listing.token;
-        if let Err(refusal) = state.other_clusters.check_not_joining_other_cluster(cx, from, token) {
-            return cx.send_notice(from, token, Notice::Refused(refusal));
+        let disk_token = listing.token;
+        if let Err(refusal) = state.other_clusters.check_not_joining_other_cluster(cx, from, disk_token) {
+            return cx.send_notice(from, disk_token, Notice::Refused(refusal));
         }
         let compatibility = if cx.is_member(from) {
             Compatibility::Compatible
@@ -124,31 +133,34 @@ impl Core<'_> {
         };
         match next_join_step(cx, &state.member_tracker, from, &listing, log_state, compatibility) {
             JoinStep::Nothing => {}
-            JoinStep::Refuse(refusal) => return cx.send_notice(from, token, Notice::Refused(refusal)),
+            JoinStep::Refuse(refusal) => return cx.send_notice(from, disk_token, Notice::Refused(refusal)),
             JoinStep::AppendListing(listing) => append_listing_if_changed(cx, from, listing),
             // The leader suspends a damaged member only after a challenge has proved that the announcement is not a delayed duplicate.
             JoinStep::Suspend if state.join.has_answered_challenge(from, answered_challenge) => {
                 suspend(cx, from, listing.address)
             }
-            JoinStep::Suspend => return state.join.send_challenge(cx, from, token),
+            JoinStep::Suspend => return state.join.send_challenge(cx, from, disk_token),
+            // The change has no request ID, because no caller waits for its result.
             JoinStep::AddLearner(change) => cx.handle_raft(raft::Input::Change { id: None, change }),
             JoinStep::SendSnapshot => {
-                let has_begun = state.transfers.try_send_first_snapshot(cx, from);
-                if !has_begun {
+                let is_sending = state.transfers.try_send_first_snapshot(cx, from);
+                if !is_sending {
                     self.force_snapshot();
                 }
             }
             JoinStep::HandOver => state.member_tracker.hand_over_or_step_down(cx),
         }
         // A node whose disk was damaged again must not begin with a snapshot that was sent to its previous disk.
-        let is_listed = self.cx.listing_of(from).is_some_and(|record| record.token == token);
-        let first_snapshot_index =
-            if is_listed { self.state.transfers.first_snapshot_index_min(from) } else { None };
-        self.cx.send_notice(from, token, Notice::Noted { begins: first_snapshot_index });
+        let is_disk_listed = self.cx.listing_of(from).is_some_and(|listing| listing.token == disk_token);
+        let first_snapshot_index_min =
+            if is_disk_listed { self.state.transfers.first_snapshot_index_min(from) } else { None };
+        // `Noted` acknowledges the announcement.
+        self.cx.send_notice(from, disk_token, Notice::Noted { begins: first_snapshot_index_min });
     }
 
     /// Raft -> links and parts: handles a change of the membership, and notifies removed nodes.
     pub(super) fn on_membership_change(&mut self, membership: Membership) {
+        // A removed voter remains a member until the joint configuration has ended.
         for node in membership.removed().iter().copied().filter(|node| !membership.contains(*node)) {
             if let Some(address) = self.cx.links.last_address_of(node).cloned() {
                 self.cx.links.keep_as_temporary_peer(node, address, self.cx.now);
@@ -165,8 +177,9 @@ impl Core<'_> {
         {
             self.cx.add_temporary_peer(from, address);
         }
-        // By claiming an older cluster, a removed node could stop the writes of this one.
-        if Rank::of(&self.cx, Caller::Node(from)) > Rank::Removed {
+        // A removed node is ignored here: by claiming to belong to an older cluster, it could make this cluster reject writes.
+        let is_sender_removed = Rank::of(&self.cx, Caller::Node(from)) == Rank::Removed;
+        if !is_sender_removed {
             self.state.other_clusters.compare_initial_voters(&mut self.cx, from, message.standing());
         }
         self.cx.formation.handle(self.cx.now, formation::Input::Message { from, message });

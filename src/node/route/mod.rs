@@ -4,6 +4,10 @@
 //!
 //! Every output of an inner protocol and every message from a peer passes through this module. It is the only module
 //! that changes more than one part: a part returns the work for another part, and the edge's function passes it on.
+//!
+//! *Formation* is the protocol that bootstraps or joins a cluster. The *gate* batches disk writes, and holds messages back until
+//! those are durable. The *executor* runs the state machine on another thread. A node *lacks its state* while it has to verify or
+//! fetch the database of its state machine.
 
 mod access;
 mod answers;
@@ -39,7 +43,7 @@ use crate::raft::{self, Refusal, Role};
 use crate::{formation, swim};
 
 impl Core<'_> {
-    /// Processes everything that needs no further input.
+    /// Does all work that needs no further input: proposes queued commands, drains the protocols, and starts the next write.
     pub(super) fn route(&mut self) {
         self.install_restored_snapshot();
         let is_executor_behind = self.state.executor.is_behind(&self.cx);
@@ -56,18 +60,18 @@ impl Core<'_> {
         while let Some(output) = self.cx.formation.poll() {
             self.route_formation(output);
         }
-        self.route_log();
-        // Replicas may propose changes to the log of this node, so the log has to be processed again.
+        self.drain_raft();
+        // Partition replicas may propose metadata changes to this node's Raft, which then has to be drained again.
         while self.halted.is_none() {
             let may_have_proposed = self.route_replicas();
             if !may_have_proposed {
                 break;
             }
-            self.route_log();
+            self.drain_raft();
         }
         self.route_gossip();
-        if let Some(heartbeat) = self.state.heartbeat.poll_heartbeat(&mut self.cx) {
-            self.handle_heartbeat(heartbeat.registration.node, heartbeat);
+        if let Some(own_heartbeat) = self.state.heartbeat.poll_heartbeat(&mut self.cx) {
+            self.handle_heartbeat(own_heartbeat.registration.node, own_heartbeat);
         }
         if self.halted.is_some() {
             return;
@@ -80,7 +84,7 @@ impl Core<'_> {
     }
 
     /// Routes all outputs of Raft, and applies the committed entries that need no executor.
-    fn route_log(&mut self) {
+    fn drain_raft(&mut self) {
         // A node that has halted applies no more entries: it may not understand them.
         while self.halted.is_none() {
             if let Some(output) = self.cx.raft.as_mut().and_then(Machine::poll) {
@@ -114,8 +118,8 @@ impl Core<'_> {
         if self.cx.gate.is_write_due()
             && let Some(replicas) = &mut self.state.replica_host.replicas
         {
-            let (commit_offsets, marks) = replicas.close_batch();
-            self.cx.gate.add_commit_offsets(commit_offsets, marks);
+            let (commit_offsets, end_offsets) = replicas.close_batch();
+            self.cx.gate.add_commit_offsets(commit_offsets, end_offsets);
         }
         if let Some(batch) = self.cx.gate.take_due_batch() {
             self.cx.stats.writes += 1;
@@ -133,11 +137,12 @@ impl Core<'_> {
             raft::Output::Persist(persist) => {
                 state.time_keeper.on_persist(cx, &persist);
                 state.snapshots.on_persist(&persist);
+                // The gate returns the number of the `Ready` if Raft need not wait for a write.
                 if let Some(ready_number) = cx.gate.persist(persist) {
                     cx.handle_raft(raft::Input::Persisted(ready_number));
                 }
             }
-            raft::Output::Send { message, after } => {
+            raft::Output::Send { message, after: awaited_ready } => {
                 if cx.is_disk_stalled() {
                     cx.stats.stalled += 1;
                     return;
@@ -150,11 +155,11 @@ impl Core<'_> {
                     return;
                 }
                 let to = Peer::Node(message.to);
-                cx.send_when_durable(to, PeerMessage::Raft(message), after);
+                cx.send_when_durable(to, PeerMessage::Raft(message), awaited_ready);
             }
             raft::Output::SendSnapshot { to } => {
-                let has_begun = state.transfers.try_send_snapshot(cx, to);
-                if !has_begun {
+                let is_sending = state.transfers.try_send_snapshot(cx, to);
+                if !is_sending {
                     self.force_snapshot();
                 }
             }
@@ -172,7 +177,8 @@ impl Core<'_> {
                     cx.emit_event(Event::Alarm { from, refusal });
                 }
                 // A removed node that still sends messages may not have learned of its removal.
-                let is_removed = cx.membership().is_some_and(|members| members.removed().contains(&from));
+                let is_removed =
+                    cx.membership().is_some_and(|membership| membership.removed().contains(&from));
                 if refusal == Refusal::Departed && is_removed {
                     cx.notify_removed(from);
                 }
@@ -265,7 +271,9 @@ impl Core<'_> {
         }
     }
 
-    /// Link -> formation: reports which node answers at an address, according to its certificate.
+    /// Transport -> formation and parts: handles a connection that has come up or gone down.
+    ///
+    /// A connection that is up tells which node answers at `address`, according to its certificate.
     pub(super) fn handle_link(&mut self, address: PeerName, link_state: LinkState) {
         let link_exists = self.cx.links.set_state(&address, link_state.clone());
         if !link_exists {
@@ -273,7 +281,7 @@ impl Core<'_> {
         }
         match link_state {
             // A former member may belong to another running cluster, which must not take this node for one of its members. So
-            // the two nodes only compare their lineages.
+            // the two nodes only compare their lineages (cluster ID and generation).
             LinkState::Up { node }
                 if self.cx.was_removed(node) && !self.cx.needed_addresses().contains(&address) =>
             {
@@ -297,11 +305,11 @@ impl Core<'_> {
         self.cx.update_links();
     }
 
-    /// Message -> formation, raft, or the part of the node that waits for it.
+    /// Routes a peer's message, unless the sender belongs to another cluster, lacks the privilege, or runs another state machine.
     pub(super) fn handle_message(&mut self, from: NodeId, lineage: Option<Lineage>, message: PeerMessage) {
         let Core { cx, state, .. } = self;
         let sender_cluster = state.lineages.sender_cluster(cx, from, lineage, &message);
-        let is_refused = match sender_cluster {
+        let is_from_other_cluster = match sender_cluster {
             SenderCluster::Foreign if !accepts_from_other_lineage(cx, &message) => true,
             // A node of another cluster may have the same ID. That must not block the messages of this member.
             SenderCluster::Own if cx.is_member(from) => false,
@@ -309,7 +317,7 @@ impl Core<'_> {
                 state.other_clusters.must_drop_as_other_cluster(cx, from, &message)
             }
         };
-        if is_refused {
+        if is_from_other_cluster {
             return cx.count_refusal(from, Refusal::Stranger);
         }
         let sender_rank = Rank::of(cx, Caller::Node(from));
@@ -321,8 +329,7 @@ impl Core<'_> {
             }
             return;
         }
-        let may_run_other_state_machine = state.binary_versions.must_drop_as_mismatched(cx, from, &message);
-        if may_run_other_state_machine {
+        if state.binary_versions.must_drop_as_mismatched(cx, from, &message) {
             return;
         }
         if sender_cluster != SenderCluster::Foreign {
@@ -331,6 +338,7 @@ impl Core<'_> {
         self.route_message(from, message);
     }
 
+    /// Passes an accepted message to its handler. [`PeerMessage`] describes each variant.
     fn route_message(&mut self, from: NodeId, message: PeerMessage) {
         let Core { cx, state, .. } = self;
         match message {
@@ -348,17 +356,17 @@ impl Core<'_> {
             PeerMessage::Beat(heartbeat) => self.handle_heartbeat(from, *heartbeat),
             PeerMessage::DiskQuery(query) => self.handle_disk_query(from, query),
             PeerMessage::DiskReport(report) => state.controller_host.handle_disk_report(cx, from, report),
-            PeerMessage::Alterations(alterations) => {
-                state.controller_host.handle_alterations(cx, from, alterations)
+            PeerMessage::Alterations(isr_changes) => {
+                state.controller_host.handle_alterations(cx, from, isr_changes)
             }
             PeerMessage::Replicas(_) | PeerMessage::Repair(_) if cx.is_disk_stalled() => {
                 cx.stats.stalled += 1
             }
             PeerMessage::Replicas(message) => self.route_replica_message(from, message),
             PeerMessage::Repair(message) => self.handle_repair_message(from, message),
-            PeerMessage::Meet { address } => {
-                state.diagnosis.on_gossip_invitation(cx, from, address);
-                state.gossip.handle(cx, swim::Input::Met { id: from, address });
+            PeerMessage::Meet { address: gossip_address } => {
+                state.diagnosis.on_gossip_invitation(cx, from, gossip_address);
+                state.gossip.handle(cx, swim::Input::Met { id: from, address: gossip_address });
             }
             PeerMessage::Dismissed { node } if node == cx.config.id => {
                 state.join.handle_removal_notice(cx, from)
@@ -402,14 +410,16 @@ impl Core<'_> {
         }
     }
 
-    /// Handles a read index, if the leader has sent it to this process.
+    /// Handles the leader's response to a request for a read index, unless an earlier process of this node has sent the request.
     fn handle_read_index(&mut self, from: NodeId, call: CallId, index: Option<LogIndex>) {
         let is_own_call = call == self.cx.call_id(call.number);
         if is_own_call && self.cx.leader() == Some(from) {
-            self.end_read_round(call.number, index);
+            let round = call.number;
+            self.end_read_round(round, index);
         }
     }
 
+    /// Handles the response to this node's request to join. `NotTakenIn` means that the leader refuses to admit it.
     fn handle_notice(&mut self, from: NodeId, notice: Notice) {
         let Core { cx, state, .. } = self;
         if matches!(notice, Notice::Refused(formation::Refusal::NotTakenIn { .. })) {
@@ -449,25 +459,26 @@ impl Core<'_> {
             if message.to == self.cx.config.id {
                 self.cx.formation.note_member(self.cx.now, from);
             }
-        } else if self.cx.is_disk_stalled() {
-            self.cx.stats.stalled += 1;
-        } else {
-            self.state.member_tracker.record_message(&self.cx, from);
-            self.state.time_keeper.record_message(&self.cx, from);
-            if matches!(message.body, raft::Body::HeartbeatResponse { .. }) {
-                self.state.leadership.reach.record_response(&self.cx, from);
-            }
-            let is_append = matches!(message.body, raft::Body::Append { .. });
-            let is_dropped = if is_append {
-                self.is_replacing_state() || self.cx.lacks_state
-            } else {
-                // A node without its state must not take over the leadership.
-                message.body == raft::Body::TimeoutNow && self.cx.lacks_state
-            };
-            if !is_dropped {
-                self.cx.handle_raft(raft::Input::Message { from, message });
-            }
+            return;
         }
+        if self.cx.is_disk_stalled() {
+            self.cx.stats.stalled += 1;
+            return;
+        }
+        self.state.member_tracker.record_message(&self.cx, from);
+        self.state.time_keeper.record_message(&self.cx, from);
+        if matches!(message.body, raft::Body::HeartbeatResponse { .. }) {
+            self.state.leadership.reach.record_response(&self.cx, from);
+        }
+        let is_append = matches!(message.body, raft::Body::Append { .. });
+        if is_append && (self.is_replacing_state() || self.cx.lacks_state) {
+            return;
+        }
+        // A node without its state must not take over the leadership.
+        if message.body == raft::Body::TimeoutNow && self.cx.lacks_state {
+            return;
+        }
+        self.cx.handle_raft(raft::Input::Message { from, message });
     }
 
     /// Driver or SWIM -> parts and raft: stops waiting for answers of an unreachable node.
@@ -476,7 +487,7 @@ impl Core<'_> {
         self.cx.handle_raft(raft::Input::Unreachable(node));
     }
 
-    /// Written -> gate -> raft, formation, swim, and peers: releases everything that waited for this write.
+    /// Disk -> gate -> Raft, formation, SWIM and peers: releases everything that waited for this write to become durable.
     pub(super) fn handle_written(&mut self, id: WriteId) {
         let released = self.cx.gate.confirm_written(id);
         self.state.diagnosis.record_write(&self.cx);
@@ -504,16 +515,16 @@ impl Core<'_> {
         }
     }
 
-    /// Gate -> replicas: reports that the writes to partition logs, which `marks` lists, are durable.
+    /// Gate -> replicas: reports that the partition logs are durable up to `end_offsets`.
     ///
     /// Records and Raft entries share the segments on the disk. A segment is kept as long as one of its Raft entries
     /// is needed, so the bytes of records count towards the next snapshot.
-    fn handle_records_written(&mut self, marks: Marks) {
+    fn handle_records_written(&mut self, end_offsets: Marks) {
         let Some(replicas) = &mut self.state.replica_host.replicas else { return };
-        let bytes = to_u64(marks.bytes());
-        replicas.written(marks);
-        if bytes > 0 {
-            self.cx.bytes_since_snapshot = self.cx.bytes_since_snapshot.saturating_add(bytes);
+        let record_bytes = to_u64(end_offsets.bytes());
+        replicas.written(end_offsets);
+        if record_bytes > 0 {
+            self.cx.bytes_since_snapshot = self.cx.bytes_since_snapshot.saturating_add(record_bytes);
             self.begin_snapshot_if_due();
         }
     }

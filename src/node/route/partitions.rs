@@ -1,4 +1,4 @@
-//! Connects the space of the disk to the replicas and the controller, and changes replication factors.
+//! Reports the free disk space to the partition replicas and the controller, and changes replication factors.
 
 use crate::application::access::Sender;
 use crate::base::id::{NodeId, PartitionId, RequestId};
@@ -15,7 +15,7 @@ use crate::partition::upkeep::{Upkeep, UpkeepResult};
 use crate::raft;
 
 impl Core<'_> {
-    /// Replicas -> space: begins a measurement that is due, unless the store has another task or is full.
+    /// Begins a measurement of the free disk space if one is due, unless the store has another task or is full.
     pub(super) fn measure_space_if_due(&mut self) {
         let state = &mut self.state;
         if let Some(replicas) = &state.replica_host.replicas
@@ -26,7 +26,7 @@ impl Core<'_> {
         }
     }
 
-    /// Returns the next task for the store. Only one runs at a time.
+    /// Takes the next maintenance task ([`Upkeep`]) for the store: a measurement, a scrub or a repair. Only one runs at a time.
     pub(in crate::node) fn take_upkeep(&mut self) -> Option<Upkeep> {
         let state = &mut self.state;
         if state.space.is_measuring() {
@@ -35,21 +35,25 @@ impl Core<'_> {
         state.repair.take_task(state.replica_host.replicas.as_deref())
     }
 
-    /// Store -> replicas, snapshots and controller: passes on a measurement of the space.
+    /// Store -> replicas, snapshots and controller: passes on a measurement of the free disk space.
     pub(super) fn handle_space_measured(&mut self, result: &UpkeepResult) {
         let Core { cx, state, .. } = self;
-        let space = if let UpkeepResult::Measured(space) = result { Some(space) } else { None };
-        let log_bytes_max = state.space.handle_result(space);
+        // A store may decline to measure.
+        let measurement =
+            if let UpkeepResult::Measured(measurement) = result { Some(measurement) } else { None };
+        let written_bytes_max = state.space.handle_result(measurement);
         if let Some(replicas) = &mut state.replica_host.replicas {
-            replicas.limit_written_total(log_bytes_max);
+            replicas.limit_written_total(written_bytes_max);
         }
-        if let Some(shortage) = space.and_then(|space| space.shortage) {
+        if let Some(measurement) = measurement
+            && let Some(shortage) = measurement.shortage
+        {
             state.replica_host.handle_full(shortage.missing_bytes);
             state.snapshots.handle_full(cx, shortage.space_for_entries);
             state.leadership.schedule_review_now(cx);
             self.begin_snapshot_if_due();
         }
-        self.report_disk();
+        self.answer_disk_query();
     }
 
     /// Controller -> nodes: sends the disk queries that the controller has queued.
@@ -66,20 +70,22 @@ impl Core<'_> {
     pub(super) fn handle_disk_query(&mut self, from: NodeId, query: DiskQuery) {
         if self.cx.leader() == Some(from) {
             self.state.space.handle_query(from, query);
-            self.report_disk();
+            self.answer_disk_query();
         }
     }
 
-    /// Space, replicas and repair -> controller: responds to the disk query, unless the response waits for a measurement.
-    fn report_disk(&mut self) {
+    /// Responds to the controller's pending disk query, if there is one and it does not wait for a measurement.
+    fn answer_disk_query(&mut self) {
         let Core { cx, state, .. } = self;
         let Some(replicas) = &state.replica_host.replicas else { return };
         let is_full = state.replica_host.is_full_for_records();
-        let Some((to, report)) = state.space.take_report(replicas, &state.repair, is_full) else { return };
-        if to == cx.config.id {
-            state.controller_host.handle_disk_report(cx, to, report);
+        let Some((controller, report)) = state.space.take_report(replicas, &state.repair, is_full) else {
+            return;
+        };
+        if controller == cx.config.id {
+            state.controller_host.handle_disk_report(cx, controller, report);
         } else if cx.can_send() {
-            cx.send_to(to, PeerMessage::DiskReport(report));
+            cx.send_to(controller, PeerMessage::DiskReport(report));
         }
     }
 
@@ -89,12 +95,11 @@ impl Core<'_> {
         if cx.leader() != Some(cx.config.id) {
             return cx.reject_request(id, cx.not_leader_rejection());
         }
+        // The change is validated against the applied metadata. Pending changes of the voters or the feature level make that stale.
         let may_have_stale_metadata =
             !cx.has_applied_voting_decisions() || is_raising_initial_feature_level(cx);
-        if may_have_stale_metadata
-            || state.leaving.rejects_commands()
-            || state.proposals.in_flight() >= cx.config.limits.proposals_max
-        {
+        let is_at_proposal_limit = state.proposals.in_flight() >= cx.config.limits.proposals_max;
+        if may_have_stale_metadata || state.leaving.rejects_commands() || is_at_proposal_limit {
             return cx.reject_request(id, Rejection::Busy);
         }
         // The grants of a topic are the same for all of its partitions.
@@ -107,18 +112,21 @@ impl Core<'_> {
         if let Err(refusal) = cx.metadata().check_factor(change) {
             let is_version_ahead =
                 cx.metadata().topic(change.topic).is_some_and(|topic| topic.version < change.version);
-            let reply =
-                cx.metadata_refusal_reply(refusal, is_version_ahead || cx.may_create_topic(change.topic));
+            // The client may know entries that this leader has yet to apply. It is then told to retry.
+            let is_ahead_of_metadata = is_version_ahead || cx.may_create_topic(change.topic);
+            let reply = cx.metadata_refusal_reply(refusal, is_ahead_of_metadata);
             return cx.reply(id, reply);
         }
+        // `seal` encodes the entry with its timestamp.
         let command = ControlEntry::SetFactor(change).seal(cx.cluster_time());
         cx.handle_raft(raft::Input::Propose(vec![raft::Proposal { id, command }]));
     }
 
-    /// Reports that the change of a replication factor was applied. Clients cannot replay it, so they fetch the metadata again.
+    /// Handles an applied change of a replication factor. Clients cannot apply it incrementally, so they fetch the metadata again.
     pub(super) fn on_replication_factor_change(&mut self, change: FactorChange) {
         let Core { cx, state, .. } = self;
         let partition_count = cx.metadata().topic(change.topic).map_or(0, |topic| topic.partitions.len());
+        // Each partition of the topic counts towards the work budget of this step.
         cx.count_work(partition_count);
         state.metadata_watchers.reset_history(cx);
         state.controller_host.on_replication_factor_change(cx);

@@ -1,4 +1,6 @@
 //! Checks permissions and limits, then passes a request to the part in which it waits, or rejects it at once.
+//!
+//! A sender's [`Rank`] is its privilege level: removed node, client, member or operator.
 
 use std::sync::Arc;
 
@@ -16,21 +18,25 @@ use crate::node::membership::changes::enrolling::answer_enrollment;
 use crate::node::parts::node_core::Core;
 use crate::node::protocol::Requester;
 use crate::node::protocol::message::PeerMessage;
-use crate::node::protocol::request::Submitted;
-use crate::node::protocol::request::{NodeReply, NodeRequest, RemoteRequest};
+use crate::node::protocol::request::{NodeReply, NodeRequest, RemoteRequest, Submitted};
 use crate::node::requests::authority::{Rank, check_sender};
 use crate::node::requests::full_disk;
 use crate::node::requests::proposals::has_nonempty_command;
 use crate::node::requests::replies::{Query, ReadRequest};
-use crate::node::upgrades::features::awaits_virtual_node_count;
-use crate::node::upgrades::features::check_level_raise;
+use crate::node::upgrades::features::{awaits_virtual_node_count, check_level_raise};
 use crate::node::{CallId, Caller, Event, Rejection, Reply};
 use crate::raft::{Role, SoftState};
 
 impl Core<'_> {
-    pub(in crate::node) fn handle_request(&mut self, id: RequestId, from: Requester, request: RemoteRequest) {
-        let sender = match from {
+    pub(in crate::node) fn handle_request(
+        &mut self,
+        id: RequestId,
+        requester: Requester,
+        request: RemoteRequest,
+    ) {
+        let sender = match requester {
             Requester::Role(role) => self.cx.access.sender_of(role),
+            // Only the node itself may use a reserved request ID.
             Requester::Named(_) if compat::ids::is_reserved(id) => {
                 return self.cx.reject_request(id, Rejection::Forbidden);
             }
@@ -54,20 +60,22 @@ impl Core<'_> {
     /// Serves a client's long poll for metadata changes after an index.
     ///
     /// A member that does not know its own metadata to be current rejects the request, or the client's copy would be stale, too.
-    fn watch_metadata(&mut self, id: RequestId, after: LogIndex) {
+    fn watch_metadata(&mut self, id: RequestId, after_index: LogIndex) {
         let Core { cx, state, .. } = self;
+        let is_member = cx.raft.is_some();
         match state.readiness.state_current_until(cx) {
-            None if cx.raft.is_some() => cx.reject_request(id, Rejection::Unconfirmed),
-            Some(current_until) if after >= state.metadata_watchers.last_change_index() => {
-                state.metadata_watchers.watch(cx, id, after, current_until)
+            None if is_member => cx.reject_request(id, Rejection::Unconfirmed),
+            Some(current_until) if after_index >= state.metadata_watchers.last_change_index() => {
+                state.metadata_watchers.watch(cx, id, after_index, current_until)
             }
             // There are changes to return at once, or the node is no member yet and the queue rejects the request.
-            Some(_) | None => self.queue_local_read(id, ReadRequest::MetadataChanges { after }),
+            Some(_) | None => self.queue_local_read(id, ReadRequest::MetadataChanges { after: after_index }),
         }
     }
 
     /// Serves a request whose sender has the rank for it.
     fn serve_request(&mut self, id: RequestId, sender: Arc<Sender>, request: RemoteRequest) {
+        // `seen` is set only when a long poll runs again.
         let query_request = |sender, bytes| ReadRequest::State(Query { sender, bytes, seen: None });
         let Core { cx, state, .. } = self;
         match request {
@@ -77,7 +85,7 @@ impl Core<'_> {
             RemoteRequest::Query(bytes) => self.queue_linearizable_read(id, query_request(sender, bytes)),
             RemoteRequest::QueryStale(bytes) => self.queue_local_read(id, query_request(sender, bytes)),
             RemoteRequest::Metadata if awaits_virtual_node_count(cx) => {
-                self.cx.reject_request(id, Rejection::Busy)
+                cx.reject_request(id, Rejection::Busy)
             }
             RemoteRequest::Metadata => self.queue_linearizable_read(id, ReadRequest::Metadata),
             RemoteRequest::FollowMetadata { after } => self.watch_metadata(id, after),
@@ -85,21 +93,22 @@ impl Core<'_> {
             RemoteRequest::Partition { partition, epoch, request } => {
                 state.replica_host.handle_partition_request(cx, id, sender, partition, epoch, request)
             }
-            RemoteRequest::Exchange(_, exchange) => {
+            RemoteRequest::Exchange(_direction, exchange) => {
                 state.replica_host.handle_exchange(cx, id, sender, exchange)
             }
             RemoteRequest::Members => match state.member_tracker.members(cx) {
                 Some(members) => cx.reply(id, Reply::Members(Box::new(members))),
                 None => cx.reject_request(id, Rejection::NotFormed),
             },
-            RemoteRequest::AddMember { node, address, votes } => {
-                state.member_tracker.add_member(cx, &state.proposals, id, node, address, votes)
+            RemoteRequest::AddMember { node, address, votes: is_voter } => {
+                state.member_tracker.add_member(cx, &state.proposals, id, node, address, is_voter)
             }
             RemoteRequest::ChangeMembers(steps) => {
                 state.member_tracker.change_members(cx, &state.proposals, id, sender.principal.role(), steps)
             }
             RemoteRequest::HandOver { to } => state.member_tracker.request_hand_over(cx, id, to),
             RemoteRequest::Status => self.queue_local_read(id, ReadRequest::Status),
+            // A driver that has a flight recorder answers this request itself.
             RemoteRequest::WriteFlight => {
                 cx.reject_request(id, Rejection::NotRecorded("the node has no recorder".to_owned()))
             }
@@ -107,7 +116,9 @@ impl Core<'_> {
                 self.queue_local_read(id, ReadRequest::Entries { from, limit })
             }
             RemoteRequest::Node(request) => self.serve_node_request(id, &sender, request),
+            // The request comes from a later release.
             RemoteRequest::Unknown => cx.reply(id, cx.encode_node_reply(&NodeReply::Empty)),
+            // No caller may send this input, which is, for example, the result of a job.
             RemoteRequest::Illegal => cx.reject_request(id, Rejection::Forbidden),
         }
     }
@@ -141,6 +152,7 @@ impl Core<'_> {
             NodeRequest::Moves => self.state.controller_host.list_moves(&mut self.cx),
             NodeRequest::SetFactor(change) => return self.change_replication_factor(id, sender, change),
             NodeRequest::Access(query) => return self.handle_access_query(id, sender, query),
+            // A node whose state has diverged from the quorum's must not be the source of a backup.
             NodeRequest::Export(_, ExportRequest::Begin { .. })
                 if self.state.verdict.is_outvoted_and_replaceable(&self.cx) =>
             {
@@ -161,12 +173,13 @@ impl Core<'_> {
         self.cx.encode_node_reply(&NodeReply::Health(&self.machine_status(), &self.health()))
     }
 
+    /// Queues a client's proposal, forwards it to the leader, or rejects it.
     fn handle_proposal(&mut self, id: RequestId, submitted: Submitted) {
         let rejection = match self.admit_proposal(&submitted.proposal) {
             Ok(()) => return self.queue_proposal(id, submitted),
             Err(rejection) => rejection,
         };
-        // Only a command outside a session could be applied twice.
+        // A command outside a session is not forwarded, because it could be applied twice.
         let is_idempotent = !matches!(submitted.proposal, Proposal::Command(_));
         if is_idempotent
             && let Rejection::NotLeader { leader: Some(leader), .. } = &rejection
@@ -184,7 +197,7 @@ impl Core<'_> {
         let is_leader_of_term =
             |soft_state: SoftState| soft_state.role == Role::Leader && soft_state.term == term;
         if !self.cx.soft_state().is_some_and(is_leader_of_term) {
-            // An earlier copy of this message may have been appended while this node was the leader of `term`.
+            // The outcome is unknown: an earlier copy of this message may have been appended while this node led in `term`.
             let reply = Box::new(Reply::Unknown);
             return self.cx.send_to(from, PeerMessage::Forwarded { call, reply });
         }
@@ -198,8 +211,11 @@ impl Core<'_> {
             self.cx.emit_event(Event::MessageDenied { from });
             Err(self.cx.not_leader_rejection())
         } else {
-            // A member that names no sender has checked the caller's rank itself, so the highest rank of a caller applies here.
-            let sender = submitted.sender.as_deref().copied().unwrap_or_else(|| Caller::Operator.into());
+            // A member that names no sender has checked the caller's rank itself, so the caller passes as an operator.
+            let sender = match &submitted.sender {
+                Some(sender) => **sender,
+                None => Caller::Operator.into(),
+            };
             check_sender(&self.cx, &sender, Rank::to_propose(&submitted.proposal))
         };
         match authorization.and_then(|()| self.admit_proposal(&submitted.proposal)) {
@@ -233,8 +249,9 @@ impl Core<'_> {
             return Err(Rejection::HandingOver);
         }
         let pending_count = self.state.proposals.in_flight() + self.pending_growth_check_count();
-        let free_slots = limits.proposals_max.saturating_sub(pending_count);
-        if !self.state.proposals.fairness.admit(self.cx.now, free_slots, proposal) {
+        let free_slot_count = limits.proposals_max.saturating_sub(pending_count);
+        let has_slot = self.state.proposals.fairness.admit(self.cx.now, free_slot_count, proposal);
+        if !has_slot {
             return Err(Rejection::Busy);
         }
         if proposal.command().is_some() && !self.state.binary_versions.may_append_commands(&self.cx) {
@@ -272,14 +289,14 @@ impl Core<'_> {
     /// The proposal is admitted once more, because the node may have lost its leadership while it waited for the state machine.
     pub(super) fn queue_unless_growing(&mut self, id: RequestId, submitted: Submitted) {
         let proposal = &submitted.proposal;
-        let store_bytes_max = self.state.snapshots.command_limit();
-        let cluster_bytes_max = self.cx.command_limit();
-        let command_bytes_max = [store_bytes_max, cluster_bytes_max].into_iter().flatten().min();
-        let is_too_long = command_bytes_max.is_some_and(|bytes_max| to_u64(proposal.length()) > bytes_max);
+        let log_limit_bytes = self.state.snapshots.command_limit();
+        let voters_limit_bytes = self.cx.command_limit();
+        let limit_bytes = [log_limit_bytes, voters_limit_bytes].into_iter().flatten().min();
+        let is_too_long = limit_bytes.is_some_and(|limit_bytes| to_u64(proposal.length()) > limit_bytes);
         let grows_state = proposal.command().is_some_and(|command| self.host.grows(command));
         let admission = self.admit_proposal(proposal);
         let rejection = if grows_state || is_too_long {
-            // A leader with a rival is about to resign in favor of that voter.
+            // A *rival* is a voter that would lead better. This leader is about to resign in its favor, so the client should retry.
             let is_handing_over = self.state.leadership.has_rival() || self.is_handing_over_with_full_store();
             if is_handing_over { Rejection::HandingOver } else { Rejection::DiskFull }
         } else if let Err(rejection) = admission {
@@ -292,13 +309,14 @@ impl Core<'_> {
         self.state.proposals.answer(&mut self.cx, id, reply);
     }
 
-    /// Checks whether a leader with a full store is transferring the leadership. Its successor may have free space.
+    /// Returns whether a leader with a full store is transferring the leadership. Its successor may have free space.
     fn is_handing_over_with_full_store(&self) -> bool {
         self.state.snapshots.is_store_full()
             && self.cx.raft.as_ref().is_some_and(|raft| raft.is_handing_over())
     }
 
-    /// Checks whether an empty command may renew its session. A follower leaves the check of the feature level to the leader.
+    /// Returns whether an empty command is a keep-alive for its session. A follower leaves the check of the feature level to the
+    /// leader.
     fn is_session_renewal(&self, proposal: &Proposal) -> bool {
         let may_have_leases = self.cx.metadata().feature_level() >= LEASES || !self.cx.is_leader();
         let is_in_session = matches!(proposal, Proposal::Once { .. });

@@ -1,9 +1,12 @@
 //! Passes snapshots between the state machine, the transfers, the disk and Raft.
+//!
+//! A snapshot from the leader is *assembled* from its chunks, *saved* to the disk, *restored* into the state machine, and then
+//! *installed* in Raft, where it replaces the log. [`SnapshotTask`] tracks these steps.
 
 use bytes::Bytes;
 
 use crate::application::state_machine::{Decoder, catch_panic};
-use crate::base::id::{NodeId, Term};
+use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::machine::Machine;
 use crate::base::sorted_map::SortedMap;
 use crate::cluster_state::ledger::ClusterState;
@@ -13,7 +16,8 @@ use crate::node::executor::calls::RestoreFailure;
 use crate::node::parts::node_core::Core;
 use crate::node::snapshots::SnapshotTask;
 use crate::node::snapshots::jobs::{self, DecodedSnapshot};
-use crate::node::snapshots::transfer::{oversized_snapshot, send_transfer_done};
+use crate::node::snapshots::transfer::{CompleteTransfer, oversized_snapshot, send_transfer_done};
+use crate::node::upgrades::versions::FIRST_VERSION;
 use crate::node::{Event, Halt, NotReady, SnapshotMessage, StartError, StateMachineFailure};
 use crate::raft::{self, HardState, Membership, Position, Recovered, Refusal, Snapshot};
 
@@ -49,19 +53,16 @@ impl Core<'_> {
         }
     }
 
-    /// Message -> transfers. Reports a snapshot that is above the limit.
+    /// Message -> transfers. Reports and refuses a snapshot that exceeds the size limit.
     pub(super) fn handle_snapshot_message(&mut self, from: NodeId, message: SnapshotMessage) {
         let Core { cx, state, .. } = self;
-        let oversized = oversized_snapshot(cx, &state.join, &state.snapshots, from, &message);
-        if let Some((index, bytes)) = oversized
+        if let Some(meta) = oversized_snapshot(cx, &state.join, &state.snapshots, from, &message)
             && !state.snapshots.is_refusing_snapshots(cx.now)
         {
+            let bytes = meta.length;
             let limit = cx.config.limits.snapshot_state_bytes_max;
-            state.snapshots.start_refusing_snapshots(
-                cx.now,
-                index,
-                NotReady::SnapshotTooLarge { bytes, limit },
-            );
+            let reason = NotReady::SnapshotTooLarge { bytes, limit };
+            state.snapshots.start_refusing_snapshots(cx.now, meta.at.index, reason);
             cx.emit_event(Event::SnapshotTooLarge { bytes, limit });
         }
         state.transfers.handle_message(cx, &state.join, &state.snapshots, from, message);
@@ -72,12 +73,12 @@ impl Core<'_> {
     pub(super) fn finish_incoming_snapshot(&mut self) {
         let complete_transfer =
             self.state.transfers.take_complete(&mut self.cx, &self.state.join, &self.state.snapshots);
-        let Some((from, meta, chunks)) = complete_transfer else { return };
-        // Joining the chunks of a large state would block the node, so a job does it.
+        let Some(CompleteTransfer { from, meta, chunks }) = complete_transfer else { return };
+        // Assembling the chunks of a large state would block the node, so a job does it.
         if self.cx.is_too_large_for_step(meta.length) {
             let decoder = self.inline_decoder();
-            let rules = self.state.binary_versions.own.clone();
-            self.cx.jobs.queue_assembly(chunks, meta.checksum, decoder, rules);
+            let supported_versions = self.state.binary_versions.own.clone();
+            self.cx.jobs.queue_assembly(chunks, meta.checksum, decoder, supported_versions);
             return self.state.snapshots.request_job(&mut self.cx, SnapshotTask::Joining(from, meta));
         }
         let encoded_state = jobs::assemble(chunks, meta.checksum);
@@ -92,13 +93,14 @@ impl Core<'_> {
         catch_panic(|| self.host.machine().decoder()).unwrap_or(None)
     }
 
-    /// Continues with the state that a job has encoded, or has joined from chunks. The state is empty if the job has failed.
+    /// Handles the result of a snapshot job: a state that it has encoded, or assembled from chunks. Empty if the job has failed.
     pub(in crate::node) fn handle_snapshot_built(&mut self, encoded_state: Bytes) {
         let cx = &mut self.cx;
         let snapshots = &mut self.state.snapshots;
         match snapshots.task.take() {
             Some(SnapshotTask::Building(at, membership)) => {
                 if encoded_state.is_empty() {
+                    // If the database is at fault, its next round of maintenance reports the error.
                     self.state.state_transfer.maintain_soon(cx);
                 } else {
                     self.state.audits.record_encoded_length(cx, encoded_state.len());
@@ -122,34 +124,24 @@ impl Core<'_> {
         }
     }
 
-    /// Continues with a snapshot that is saved: compacts the log with it, or restores the state from it.
+    /// Handles a snapshot that is saved: compacts the log with this node's own, or restores the state from the leader's.
     pub(in crate::node) fn handle_snapshot_saved(&mut self) {
         match self.state.snapshots.task.take() {
             Some(SnapshotTask::Saving(snapshot)) => {
-                let active_members = self.state.member_tracker.active_members(&self.cx);
-                let follower_progress = self.cx.raft.iter().flat_map(raft::Raft::next_indexes);
-                let mut next_indexes: SortedMap<_, _> =
-                    follower_progress.filter(|(node, _)| active_members.contains(node)).collect();
-                // The log must also keep the entries after each snapshot that is being sent. Raft does not track joining nodes.
-                next_indexes.extend(
-                    self.state
-                        .transfers
-                        .outgoing_snapshot_indexes()
-                        .map(|(node, snapshot_index)| (node, snapshot_index.next())),
-                );
+                let next_indexes = self.follower_next_indexes();
                 self.state.snapshots.compact_with(&mut self.cx, snapshot, &next_indexes);
             }
             Some(SnapshotTask::Receiving(from, term, snapshot)) => {
+                let snapshot_length = snapshot.state.len();
                 self.state.snapshots.task = Some(SnapshotTask::Restoring(from, term, snapshot));
-                let snapshot_length = self.received_snapshot_length();
                 let mut decoded_snapshot = self.cx.jobs.take_decoded_snapshot();
                 if !self.cx.driver.runs_executor && self.prepare_restore() {
                     self.restore_received_snapshot(decoded_snapshot.as_mut());
                 }
                 self.cx.discard(snapshot_length, decoded_snapshot);
             }
-            Some(SnapshotTask::Repairing(at)) => {
-                self.cx.emit_event(Event::SnapshotRepaired { at });
+            Some(SnapshotTask::Repairing(index)) => {
+                self.cx.emit_event(Event::SnapshotRepaired { at: index });
                 self.begin_snapshot_if_due();
             }
             other_task @ (Some(
@@ -164,11 +156,19 @@ impl Core<'_> {
         }
     }
 
-    fn received_snapshot_length(&self) -> usize {
-        self.state.snapshots.pending_snapshot().map_or(0, |snapshot| snapshot.state.len())
+    /// Returns the index of the next entry that each active follower needs.
+    fn follower_next_indexes(&self) -> SortedMap<NodeId, LogIndex> {
+        let active_members = self.state.member_tracker.active_members(&self.cx);
+        let all_next_indexes = self.cx.raft.iter().flat_map(raft::Raft::next_indexes);
+        let mut next_indexes: SortedMap<_, _> =
+            all_next_indexes.filter(|(node, _)| active_members.contains(node)).collect();
+        // A node that is receiving a snapshot needs the entries after it. Raft does not track joining nodes.
+        let snapshot_indexes = self.state.transfers.outgoing_snapshot_indexes();
+        next_indexes.extend(snapshot_indexes.map(|(node, snapshot_index)| (node, snapshot_index.next())));
+        next_indexes
     }
 
-    /// Returns the leader that a received snapshot counts as coming from, and its term.
+    /// Returns the node and the term to attribute a received snapshot to: the current leader, or else the original sender.
     ///
     /// A snapshot has only committed entries. So it stays valid if another leader is elected while the node saves it.
     fn effective_sender(&self, sender: NodeId, term: Term) -> (NodeId, Term) {
@@ -211,6 +211,7 @@ impl Core<'_> {
                 Ok(()) => return true,
                 Err(mismatch) => self.halt(Halt::OtherRules(mismatch)),
             },
+            // The log already contains the snapshot's entries.
             Err(Refusal::SnapshotBehind) => send_transfer_done(&mut self.cx, from, term, &snapshot),
             // Any other refusal drops the snapshot without a response.
             Err(_) => {}
@@ -220,13 +221,12 @@ impl Core<'_> {
         false
     }
 
-    /// Returns whether the log has this entry, committed and durable.
     fn is_committed_and_durable(&self, position: Position) -> bool {
         self.cx.raft.as_ref().is_some_and(|raft| raft.applicable_index() >= position.index)
     }
 
-    /// Returns whether the state is being replaced, or is ahead of the log. The log must not grow then: Raft would no
-    /// longer install the snapshot.
+    /// Returns whether a snapshot is being restored, or is restored but not installed yet. The log must not grow then: Raft would
+    /// no longer install the snapshot.
     pub(super) fn is_replacing_state(&self) -> bool {
         matches!(self.state.executor.running_kind(), Some(TaskKind::Restore))
             || matches!(self.state.snapshots.task, Some(SnapshotTask::Installing(..)))
@@ -243,8 +243,8 @@ impl Core<'_> {
                 self.state.audits.record_encoded_length(&mut self.cx, snapshot.state.len());
                 self.on_restored(snapshot.at);
                 self.propagate_changes(applied_before);
-                let is_outdated = self.halt_if_outdated();
-                if !is_outdated && self.halted.is_none() {
+                let is_feature_level_unsupported = self.halt_if_outdated();
+                if !is_feature_level_unsupported && self.halted.is_none() {
                     self.state.snapshots.task = Some(SnapshotTask::Installing(from, term, snapshot));
                     return self.install_restored_snapshot();
                 }
@@ -270,8 +270,8 @@ impl Core<'_> {
         decoded_snapshot: Option<&mut DecodedSnapshot>,
     ) -> Result<(), RestoreFailure> {
         // If a job has decoded the snapshot and the state machine accepts the decoded state, a swap replaces the restore.
-        if let Some((cluster_state, decoded_state)) = decoded_snapshot
-            && self.host.swap_state(decoded_state)?
+        if let Some(DecodedSnapshot { cluster_state, machine_state }) = decoded_snapshot
+            && self.host.swap_state(machine_state)?
         {
             core::mem::swap(&mut self.cx.cluster_state, cluster_state);
             self.cx.access.reset_to_applied(self.cx.cluster_state.policy(), snapshot.at.index);
@@ -303,7 +303,8 @@ impl Core<'_> {
             send_transfer_done(&mut self.cx, from, term, &snapshot);
             self.cx.handle_raft(raft::Input::Applied(snapshot.at.index));
             self.state.snapshots.task = None;
-            self.state.snapshots.compact_with(&mut self.cx, snapshot, &SortedMap::new());
+            let no_followers = SortedMap::new();
+            self.state.snapshots.compact_with(&mut self.cx, snapshot, &no_followers);
             return self.state.reads.release_applied(&mut self.cx);
         }
         let (from, term) = self.effective_sender(*from, *term);
@@ -313,6 +314,7 @@ impl Core<'_> {
         let snapshot = snapshot.clone();
         self.state.snapshots.on_installed(&mut self.cx, snapshot.clone());
         if self.cx.raft.is_none() {
+            // This node is joining. Formation learns that it is admitted (`TakenIn`), and makes the first Raft state durable.
             let hard_state = HardState { term, vote: None, commit: snapshot.at.index };
             self.state.snapshots.first_state = Some(Recovered { snapshot, hard_state, entries: Vec::new() });
             return self.cx.formation.handle(self.cx.now, formation::Input::TakenIn);
@@ -327,6 +329,7 @@ impl Core<'_> {
         self.cx.applied = position.index;
         self.state.for_each_part(|part| part.handle_snapshot_restored(&mut self.cx));
         if self.cx.config.partitioning.is_some() {
+            // An event without deltas says that the whole metadata was replaced.
             self.cx.emit_event(Event::Metadata { at: self.cx.applied, deltas: Vec::new() });
         }
     }
@@ -339,13 +342,13 @@ impl Core<'_> {
         })?;
         self.on_restored(snapshot.at);
         self.state.audits.record_encoded_length(&mut self.cx, snapshot.state.len());
-        // This call caches the checksum for later transfers.
-        self.cx.jobs.checksum(&snapshot.state);
+        // The result is not needed yet: the call caches the checksum for later transfers.
+        self.cx.jobs.latest_checksum(&snapshot.state);
         self.cx.snapshot = Some(snapshot);
         Ok(())
     }
 
-    /// Returns the first snapshot of a new cluster.
+    /// Returns the first snapshot of a new cluster. [`raft::BIRTH`] is the position before the first entry of the log.
     pub(super) fn initial_snapshot(&self, voters: &formation::VoterSet) -> Snapshot {
         let encoded_state = self.cx.cluster_state.snapshot(&self.host.initial_state());
         let membership = Membership::of_voters(voters.voters().iter().copied());
@@ -357,9 +360,8 @@ impl Core<'_> {
 fn restore_failure(snapshot: &Snapshot, message: String) -> StateMachineFailure {
     let index = snapshot.at.index;
     let version = match ClusterState::rules_in(&snapshot.state) {
-        Ok(Some(rules)) => rules.version,
-        // A snapshot that records no readable version counts as having the first one.
-        Ok(None) | Err(_) => 1,
+        Ok(Some(active_rules)) => active_rules.version,
+        Ok(None) | Err(_) => FIRST_VERSION,
     };
     StateMachineFailure { index, version, is_restoring: true, message }
 }

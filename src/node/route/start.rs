@@ -1,10 +1,12 @@
 //! Builds the parts of a node, and recovers them from its durable state.
+//!
+//! *Formation* is the protocol that bootstraps (*founds*) or joins a cluster. [`Durable::standing`] is its persisted state.
 
 use crate::application::state_machine::StateMachine;
 use crate::base::id::BootId;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
-use crate::formation::{self, Formation, Founding};
+use crate::formation::{Formation, FormationState, Founding};
 use crate::node::context::Context;
 use crate::node::parts::node_core::Core;
 use crate::node::parts::state::State;
@@ -22,10 +24,11 @@ pub(in crate::node) fn build_parts(
 ) -> Result<(Context, State), StartError> {
     let config = config.checked()?;
     if let Some(gossip) = &config.gossip {
-        gossip.swim_config(config.id, durable.boot, Vec::new()).validate()?;
+        let empty_metadata = Vec::new();
+        gossip.swim_config(config.id, durable.boot, empty_metadata).validate()?;
     }
     let boot = next_boot_id(durable, seed);
-    if durable.standing == formation::FormationState::Removed {
+    if durable.standing == FormationState::Removed {
         return Err(StartError::Removed);
     }
     if let Some(superseded) = durable.superseded() {
@@ -43,44 +46,47 @@ pub(in crate::node) fn build_parts(
     let mut cx = Context::new(config, seed, boot, formation, now);
     cx.has_database = database.is_some();
     cx.jobs.database = database;
+    // Partition records that share their files with Raft entries count towards the next snapshot, which frees them.
     cx.bytes_since_snapshot = durable.logs.room().awaiting_snapshot;
     Ok((cx, state))
 }
 
 impl Core<'_> {
-    /// Restores the snapshot of a member and starts its Raft, and checks the database of any node.
+    /// Resumes from the durable state. A member also restores its snapshot and starts Raft.
     pub(in crate::node) fn recover(&mut self, durable: Durable) -> Result<(), StartError> {
         let is_only_voter = Core::is_only_voter(&self.cx.config, &durable);
-        if durable.standing == formation::FormationState::Damaged {
-            self.cx.gate.add_initial_formation_state(formation::FormationState::Damaged);
+        if durable.standing == FormationState::Damaged {
+            self.cx.gate.add_initial_formation_state(FormationState::Damaged);
         }
         let is_member = durable.standing.cluster().is_some();
         if is_member {
             let snapshot = durable.snapshot.ok_or(StartError::SnapshotMissing)?;
-            let hard_state = durable.hard_state;
-            let entries = durable.entries;
-            // A cluster that has never had a leader is still new: its log has nothing but the initial snapshot.
-            let is_new_cluster = snapshot.at == BIRTH && entries.is_empty();
-            self.cx.bootstrapped_at = is_new_cluster.then_some(self.cx.now);
-            let recovered = Recovered { snapshot, hard_state, entries };
-            let recovered = recovery::complete(
-                &mut self.cx,
-                self.host.machine_mut(),
-                &self.state.binary_versions.own,
-                recovered,
-            )?;
-            self.restore_at_start(recovered.snapshot.clone())?;
-            if let Some(outdated) = upgrades::features::outdated(&self.cx) {
-                return Err(outdated.into());
-            }
-            self.start_raft(recovered)?;
-            let raft = self.cx.raft.as_mut().expect("Raft has just started");
-            // The previous process may have promised a leader not to vote for a while, on which that leader's lease relies.
-            raft.keep_earlier_promises();
+            self.recover_member(Recovered {
+                snapshot,
+                hard_state: durable.hard_state,
+                entries: durable.entries,
+            })?;
         }
         self.check_database(is_only_voter)?;
         self.read_initial_deadline()?;
         self.state.join.update_links_and_announcements(&mut self.cx);
+        Ok(())
+    }
+
+    fn recover_member(&mut self, recovered: Recovered) -> Result<(), StartError> {
+        // A cluster that has never had a leader is still new: its log has nothing but the initial snapshot.
+        let is_new_cluster = recovered.snapshot.at == BIRTH && recovered.entries.is_empty();
+        self.cx.bootstrapped_at = is_new_cluster.then_some(self.cx.now);
+        let supported_versions = &self.state.binary_versions.own;
+        // This checks that the binary can replay the log, and completes a forced recovery if an operator has prepared one.
+        let recovered =
+            recovery::complete(&mut self.cx, self.host.machine_mut(), supported_versions, recovered)?;
+        self.restore_at_start(recovered.snapshot.clone())?;
+        upgrades::features::check_level_supported(&self.cx)?;
+        self.start_raft(recovered)?;
+        let raft = self.cx.raft.as_mut().expect("Raft has just started");
+        // The previous process may have promised a leader not to vote for a while, on which that leader's lease relies.
+        raft.keep_earlier_promises();
         Ok(())
     }
 
@@ -90,10 +96,19 @@ impl Core<'_> {
         self.state.sightings.load_coexistence(&recovered.entries);
         self.cx.gate.log_end =
             recovered.entries.last().map_or(recovered.snapshot.at, |last_entry| last_entry.at);
-        let Context { config, boot, seed, now, raft, driver, .. } = &mut self.cx;
-        let raft =
-            raft.insert(Raft::start(config.id, *boot, &config.timing, config.flow, *seed, recovered, *now)?);
-        if driver.runs_executor {
+        let cx = &mut self.cx;
+        let raft = Raft::start(
+            cx.config.id,
+            cx.boot,
+            &cx.config.timing,
+            cx.config.flow,
+            cx.seed,
+            recovered,
+            cx.now,
+        )?;
+        let raft = cx.raft.insert(raft);
+        if cx.driver.runs_executor {
+            // The executor pulls committed entries at its own pace, so Raft must not push them.
             raft.enable_caller_reads();
         }
         self.state.for_each_part(|part| part.handle_raft_started(&mut self.cx));
@@ -104,34 +119,41 @@ impl Core<'_> {
 fn start_formation(
     config: &Config,
     bootstrap_policy: Founding,
-    formation_state: formation::FormationState,
+    formation_state: FormationState,
     seed: Seed,
     now: Instant,
 ) -> Result<Formation, StartError> {
     // A node that may not bootstrap abandons a bootstrap that an earlier process has begun.
-    let has_stale_pledge = bootstrap_policy == Founding::Never && formation_state.is_bootstrapping();
-    let formation_state = if has_stale_pledge { formation::FormationState::Fresh } else { formation_state };
+    let abandons_bootstrap = bootstrap_policy == Founding::Never && formation_state.is_bootstrapping();
+    let formation_state = if abandons_bootstrap { FormationState::Fresh } else { formation_state };
     let address = config.address.clone();
     let peers = config.peers.clone();
-    let is_fresh = formation_state == formation::FormationState::Fresh;
+    let is_fresh = formation_state == FormationState::Fresh;
     let may_bootstrap_when_fresh = bootstrap_policy == Founding::Unrestricted;
     if is_fresh && !may_bootstrap_when_fresh && peers.is_empty() {
+        // The node can neither bootstrap a cluster nor find one to join.
         return Err(StartError::NoFoundingRecord);
     }
-    let formation = Formation::start(config.id, address, peers, formation_state, seed, now)
+    let mut formation = Formation::start(config.id, address, peers, formation_state, seed, now)
         .restricted_to(bootstrap_policy);
-    let cache_time = config.limits.address_cache_time;
-    let formation = if cache_time.is_zero() { formation } else { formation.proving_address(cache_time) };
+    let dns_cache_time = config.limits.address_cache_time;
+    if !dns_cache_time.is_zero() {
+        // Before it bootstraps alone, the node must reach itself at its advertised address.
+        formation = formation.proving_address(dns_cache_time);
+    }
+    // Before it bootstraps, the node waits this long for an existing cluster to contact it.
     Ok(formation.listening_for(config.limits.founding_delay))
 }
 
-/// Returns the boot number of this start. A node that has lost its boot numbers draws one that no earlier start can
-/// have used, because boot numbers identify its reads and calls for ever.
+/// Returns the ID of this start, which is normally the previous one plus 1.
+///
+/// A node that has lost the previous ID to disk damage draws one at random. It must never reuse an ID, because the IDs of its
+/// reads and calls contain it.
 fn next_boot_id(durable: &Durable, seed: Seed) -> BootId {
-    let is_damaged = durable.standing == formation::FormationState::Damaged;
-    let has_boot_number = durable.boot != BootId::default();
-    if is_damaged && !has_boot_number {
-        // The number is between 2⁶¹ and 2⁶². Counting from 1 never reaches that range, and later starts can count on from it.
+    let is_damaged = durable.standing == FormationState::Damaged;
+    let has_previous_id = durable.boot != BootId::default();
+    if is_damaged && !has_previous_id {
+        // The ID is between 2⁶¹ and 2⁶². Counting from 1 never reaches that range, and later starts can count on from it.
         let random_62_bits = seed.stream("boot after damage", 0).draw() >> 2;
         return BootId::new(random_62_bits | (1 << 61));
     }

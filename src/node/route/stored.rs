@@ -1,4 +1,7 @@
-//! Connects a state on disk to the start of the node, to the results of its jobs, and to other nodes.
+//! Routes the work for a state machine that keeps its state in a database: the check at startup, maintenance, and transfers.
+//!
+//! A periodic job, called a *round*, maintains the database. It reports a *gap* if the database does not have the state that
+//! the log continues from. The node then *lacks its state* until it has fetched it from another node.
 
 use bytes::Bytes;
 
@@ -12,25 +15,29 @@ use crate::node::{Config, Durable, Event, StartError};
 use crate::raft::Content;
 
 impl Core<'_> {
-    /// Returns whether no other node could lead, according to the whole log.
+    /// Returns whether this node is the only voter after all membership changes in its log, committed or not.
     pub(in crate::node) fn is_only_voter(config: &Config, durable: &Durable) -> bool {
         let Some(snapshot) = &durable.snapshot else {
+            // A node without a cluster and without peers is going to bootstrap alone.
             return durable.standing.is_bootstrapping() && config.peers.is_empty();
         };
         let mut membership = snapshot.membership.clone();
         for entry in &durable.entries {
-            if let Content::Change(change) = &entry.content {
-                // An invalid change has no effect.
-                membership = membership.after(change, entry.at.term).unwrap_or(membership);
+            // An invalid change has no effect.
+            if let Content::Change(change) = &entry.content
+                && let Ok(changed_membership) = membership.after(change, entry.at.term)
+            {
+                membership = changed_membership;
             }
         }
         let voters = membership.members().filter(|member| membership.is_voter(*member));
         voters.eq([config.id])
     }
 
-    /// Checks the database of a node that starts. It may lack the state only if another node can lead.
+    /// Checks the database at startup. A gap is an error for the only voter, because no leader could supply the state.
     pub(in crate::node) fn check_database(&mut self, is_only_voter: bool) -> Result<(), StartError> {
         let Some(database) = self.cx.jobs.database.clone() else { return Ok(()) };
+        // The database is not trusted until the round below has found no gap.
         self.cx.lacks_state = true;
         self.state.state_transfer.record_durable_snapshot(&self.cx);
         let maintenance = self.state.state_transfer.begin_round(&mut self.cx);
@@ -56,11 +63,10 @@ impl Core<'_> {
         }
     }
 
-    /// Sends a member a snapshot at or after an index, or builds one for its next request.
+    /// Sends a member a snapshot at or after `index`. If there is none, builds one for the member's next request.
     fn send_snapshot_at_or_after(&mut self, to: NodeId, index: LogIndex) {
         let Core { cx, state, .. } = self;
-        let is_receiving = state.transfers.outgoing_snapshot_indexes().any(|(node, _)| node == to);
-        if !cx.is_leader() || !cx.is_member(to) || is_receiving {
+        if !cx.is_leader() || !cx.is_member(to) || state.transfers.is_sending_to(to) {
             return;
         }
         if cx.applied < index {
@@ -69,48 +75,56 @@ impl Core<'_> {
         }
         let is_snapshot_recent_enough =
             cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at.index >= index);
-        let has_begun =
-            if is_snapshot_recent_enough { state.transfers.try_send_snapshot(cx, to) } else { false };
-        if !has_begun {
+        if !is_snapshot_recent_enough {
+            return self.force_snapshot();
+        }
+        let is_sending = state.transfers.try_send_snapshot(cx, to);
+        if !is_sending {
             self.force_snapshot();
         }
     }
 
-    /// Reports a failed read, and ends the work that has waited for it. If the disk is at fault, a write halts the node.
+    /// Reports a failed read of the database, and ends the work that has waited for it.
+    ///
+    /// The node keeps running. If the disk has failed, the next write fails too, and halts the node.
     pub(super) fn handle_unreadable_database(&mut self, reader: DatabaseReader, reason: String) {
         let Core { cx, state, .. } = self;
         cx.database.record_failure(cx.now, reader);
         cx.emit_event(Event::DatabaseUnreadable { reader, reason });
         match reader {
-            DatabaseReader::Audit => _ = state.audits.end_hashing(cx, None),
+            // The audit ends without a hash.
+            DatabaseReader::Audit => {
+                state.audits.end_hashing(cx, None);
+            }
             // An empty chunk ends the pending read, and nothing is sent.
             DatabaseReader::Transfer(to) => state.state_transfer.handle_chunk_read(cx, to, Bytes::new()),
             DatabaseReader::Query | DatabaseReader::Backup => {}
         }
     }
 
-    /// Continues after a round of maintenance on the database. `None` means that its job could not run.
+    /// Handles the result of a round of maintenance. `None` means that its job could not run.
     pub(super) fn handle_database_maintained(&mut self, round: Option<&Round>) {
-        // The obstacle to leading and the limit of commands are part of this node's fitness, and the round may change both.
-        let obstacle_before = self.obstacle();
+        // The round may change these two, which the node must then report to its leader.
+        let obstacle_before = self.leadership_obstacle();
         let command_limit_before = self.cx.database.resources.command_limit;
         if let Some(Round { resources, .. }) = round {
             self.cx.database.end_round(self.cx.now, *resources);
-            if let Some(reader) = resources.dropped {
-                self.cx.emit_event(Event::ReaderDropped { reader });
+            if let Some(revoked_reader) = resources.dropped {
+                self.cx.emit_event(Event::ReaderDropped { reader: revoked_reader });
             }
         }
         let report = round.map(|round| round.report.clone()).unwrap_or_default();
-        // The report may be about the snapshot before the one that is being restored.
+        // While a snapshot is being restored, the round may have checked the database against the previous one.
         let current_round = if self.is_replacing_state() { None } else { round };
         let has_regained_state = self.state.state_transfer.end_round(&mut self.cx, current_round);
         if has_regained_state {
-            let database_deadline = report.deadline.map(ClusterTime::at_or_after);
+            // The database stores when the next timer of the state machine is due.
+            let stored_deadline = report.deadline.map(ClusterTime::at_or_after);
             self.cx.state_machine_deadline =
-                [self.cx.state_machine_deadline, database_deadline].into_iter().flatten().min();
+                [self.cx.state_machine_deadline, stored_deadline].into_iter().flatten().min();
             self.state.audits.record_row_bytes(&self.cx, report.size);
         }
-        if self.obstacle() != obstacle_before
+        if self.leadership_obstacle() != obstacle_before
             || self.cx.database.resources.command_limit != command_limit_before
         {
             self.state.leadership.schedule_review_now(&self.cx);

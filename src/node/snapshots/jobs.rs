@@ -1,8 +1,8 @@
-//! Work that grows with the state, as jobs for [`Output::BuildSnapshot`](crate::node::Output::BuildSnapshot): encoding, joining,
-//! checksums, decoding and freeing.
+//! Snapshot work that would block the node: encoding, assembling chunks, checksums, decoding and freeing. The driver runs it as
+//! a job on another thread, after [`Output::BuildSnapshot`](crate::node::Output::BuildSnapshot).
 //!
-//! A job returns bytes, which are an input of the node. What it computes beside them only saves time: if it is missing, as in a
-//! replay, the node computes the same itself.
+//! A job returns the encoded state, which is an input of the node. Its by-products, the checksum and the decoded state, are only
+//! caches. If they are missing, as in the replay of a flight recording, the node computes them itself.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -19,33 +19,36 @@ use crate::cluster_state::ledger::ClusterState;
 use crate::node::backup::data::Export;
 use crate::node::context::work::Work;
 
-/// Bytes that are hashed in one unit of effort.
+/// Bytes that are hashed in one unit of [`effort`], the simulator's measure of CPU time.
 const HASHED_BYTES_PER_UNIT: usize = 500;
 /// Bytes that are decoded in one unit of effort.
 const DECODED_BYTES_PER_UNIT: usize = 20;
 
-/// The state of the cluster, and that of the state machine.
-pub(in crate::node) type DecodedSnapshot = (ClusterState, Decoded);
+/// A snapshot that a job has decoded, so that restoring it is only a swap.
+pub(in crate::node) struct DecodedSnapshot {
+    pub(in crate::node) cluster_state: ClusterState,
+    pub(in crate::node) machine_state: Decoded,
+}
 
-/// The job that waits for the driver, and the by-products of earlier ones. They are not serialized with the node's state.
+/// The jobs that wait for the driver, their data, and the by-products of earlier jobs. None of it is serialized with the node.
 #[derive(Default)]
 pub(in crate::node) struct Jobs {
-    /// The job of the snapshot in progress, until the driver takes it.
+    /// The job of the snapshot in progress, until the driver takes it. [`Frozen`] wraps a closure that returns bytes.
     pub(in crate::node) waiting_snapshot_job: Option<Frozen>,
     /// Jobs on copies of the state that wait for the driver.
     pub(in crate::node) background: VecDeque<Work>,
-    /// The database of a state on disk.
+    /// The database of a state machine that keeps its state on disk.
     pub(in crate::node) database: Option<DatabaseHandle>,
-    /// The data of the [exports](crate::node::backup::exports) in progress.
+    /// The data of the [exports](crate::node::backup::exports) in progress, by export ID.
     pub(in crate::node) exports: SortedMap<u64, Arc<Mutex<Export>>>,
     /// Checksum of the snapshot in progress.
     pending_checksum: Arc<OnceLock<u64>>,
-    /// Checksum of the latest snapshot.
-    checksum: Option<u64>,
-    /// The state that the last job has decoded.
+    /// Checksum of the latest snapshot, if it has been computed.
+    latest_checksum: Option<u64>,
+    /// The snapshot that the last assembly job has decoded.
     decoded_snapshot: Arc<Mutex<Option<DecodedSnapshot>>>,
-    /// The reason why the last job could not build its snapshot.
-    failure: Arc<OnceLock<String>>,
+    /// The reason why the last build job has failed.
+    build_error: Arc<OnceLock<String>>,
     /// Values that the next job drops.
     garbage: Vec<Box<dyn Send>>,
 }
@@ -55,6 +58,7 @@ impl Jobs {
         self.waiting_snapshot_job.is_some() || !self.background.is_empty()
     }
 
+    /// Queues a job that drops the garbage and then runs `work`.
     pub(in crate::node) fn queue_snapshot_job(&mut self, work: impl FnOnce() -> Bytes + Send + 'static) {
         let garbage = core::mem::take(&mut self.garbage);
         self.waiting_snapshot_job = Some(Frozen::new(move || {
@@ -63,16 +67,16 @@ impl Jobs {
         }));
     }
 
-    /// Begins a job that encodes a state. It returns no bytes if the state cannot be read back, or its database
-    /// cannot be synced.
+    /// Queues a job that syncs the database and encodes the state. The job returns empty bytes if either step fails.
     pub(in crate::node) fn queue_build(
         &mut self,
         encode: impl FnOnce() -> Result<Bytes, RestoreError> + Send + 'static,
     ) {
-        self.pending_checksum = Default::default();
-        self.failure = Default::default();
-        let checksum = Arc::clone(&self.pending_checksum);
-        let failure = Arc::clone(&self.failure);
+        // The job reports its by-products through these shared cells.
+        self.pending_checksum = Arc::default();
+        self.build_error = Arc::default();
+        let checksum_cell = Arc::clone(&self.pending_checksum);
+        let error_cell = Arc::clone(&self.build_error);
         let database = self.database.clone();
         self.queue_snapshot_job(move || {
             let sync_and_encode = || {
@@ -81,35 +85,39 @@ impl Jobs {
                 }
                 encode()
             };
-            let state = sync_and_encode().unwrap_or_else(|error| {
-                failure.get_or_init(|| error.0);
-                Bytes::new()
-            });
-            checksum.get_or_init(|| xxh3_64(&state));
-            state
+            let encoded_state = match sync_and_encode() {
+                Ok(encoded_state) => encoded_state,
+                Err(RestoreError(reason)) => {
+                    error_cell.get_or_init(|| reason);
+                    Bytes::new()
+                }
+            };
+            checksum_cell.get_or_init(|| xxh3_64(&encoded_state));
+            encoded_state
         });
     }
 
-    /// Returns why the last state could not be read back. A replay does not know it.
-    pub(in crate::node) fn failure(&self) -> String {
-        self.failure.get().cloned().unwrap_or_default()
+    /// Returns why the last build job has failed. The text is empty in a replay, which runs no jobs.
+    pub(in crate::node) fn build_error(&self) -> String {
+        self.build_error.get().cloned().unwrap_or_default()
     }
 
-    /// Begins a job that joins and decodes a state. It returns no bytes if the checksum is wrong.
+    /// Queues a job that assembles a received snapshot, and decodes it if there is a decoder. The job returns empty bytes if
+    /// the checksum is wrong.
     pub(in crate::node) fn queue_assembly(
         &mut self,
         chunks: Vec<Bytes>,
         checksum: u64,
         decoder: Option<Decoder>,
-        rules: Rules,
+        supported_versions: Rules,
     ) {
         self.decoded_snapshot = Arc::default();
-        let decoded_snapshot = Arc::clone(&self.decoded_snapshot);
+        let decoded_cell = Arc::clone(&self.decoded_snapshot);
         self.queue_snapshot_job(move || {
-            let Some(state) = assemble(chunks, checksum) else { return Bytes::new() };
-            let decoded = decoder.and_then(|decoder| decode(&state, decoder, &rules));
-            *lock(&decoded_snapshot) = decoded;
-            state
+            let Some(encoded_state) = assemble(chunks, checksum) else { return Bytes::new() };
+            let decoded = decoder.and_then(|decoder| decode(&encoded_state, decoder, &supported_versions));
+            *lock(&decoded_cell) = decoded;
+            encoded_state
         });
     }
 
@@ -117,30 +125,31 @@ impl Jobs {
         lock(&self.decoded_snapshot).take()
     }
 
+    /// Keeps a value for the next job to drop.
     pub(in crate::node) fn discard(&mut self, value: impl Send + 'static) {
         self.garbage.push(Box::new(value));
     }
 
     /// Records the checksum of a snapshot that was received.
     pub(in crate::node) fn set_pending_checksum(&mut self, checksum: u64) {
-        self.pending_checksum = Arc::new(checksum.into());
+        self.pending_checksum = Arc::new(OnceLock::from(checksum));
     }
 
     /// Records that the snapshot in progress is the latest one now.
     pub(in crate::node) fn promote_pending_checksum(&mut self) {
-        self.checksum = core::mem::take(&mut self.pending_checksum).get().copied();
+        self.latest_checksum = core::mem::take(&mut self.pending_checksum).get().copied();
     }
 
-    /// Returns the checksum of the latest snapshot, which has this state.
-    pub(in crate::node) fn checksum(&mut self, state: &[u8]) -> u64 {
-        *self.checksum.get_or_insert_with(|| {
-            effort::spend(to_u64(state.len() / HASHED_BYTES_PER_UNIT));
-            xxh3_64(state)
+    /// Returns the checksum of the latest snapshot. If it is not cached, computes it from `latest_state`, that snapshot's bytes.
+    pub(in crate::node) fn latest_checksum(&mut self, latest_state: &[u8]) -> u64 {
+        *self.latest_checksum.get_or_insert_with(|| {
+            effort::spend(to_u64(latest_state.len() / HASHED_BYTES_PER_UNIT));
+            xxh3_64(latest_state)
         })
     }
 }
 
-/// Concatenates the parts of a state. Returns `None` unless the result has this checksum. Each part is freed as soon as it is copied.
+/// Concatenates the chunks of a snapshot, and frees each as soon as it is copied. Returns `None` if the checksum is wrong.
 pub(in crate::node) fn assemble(chunks: Vec<Bytes>, checksum: u64) -> Option<Bytes> {
     let mut state_buffer = BytesMut::with_capacity(chunks.iter().map(Bytes::len).sum());
     for chunk in chunks {
@@ -149,18 +158,20 @@ pub(in crate::node) fn assemble(chunks: Vec<Bytes>, checksum: u64) -> Option<Byt
     (xxh3_64(&state_buffer) == checksum).then(|| state_buffer.freeze())
 }
 
-/// Decodes a snapshot. If that fails, the node tries it again, and reports the reason.
-fn decode(snapshot: &[u8], decoder: Decoder, rules: &Rules) -> Option<DecodedSnapshot> {
-    let rules_in_force = ClusterState::rules_in(snapshot).ok()?;
-    if rules_in_force.is_some_and(|in_force| rules.check(&in_force).is_err()) {
+/// Decodes a snapshot. Errors are dropped: the node then decodes the snapshot itself, and reports the error.
+fn decode(snapshot: &[u8], decoder: Decoder, supported_versions: &Rules) -> Option<DecodedSnapshot> {
+    if let Some(active_version) = ClusterState::rules_in(snapshot).ok()?
+        && supported_versions.check(&active_version).is_err()
+    {
         return None;
     }
-    let (cluster_state, state) = ClusterState::restore(snapshot).ok()?;
-    let Ok(Ok(decoded)) = catch_panic(|| decoder.decode(cluster_state.version(), state)) else { return None };
-    Some((cluster_state, decoded))
+    let (cluster_state, machine_bytes) = ClusterState::restore(snapshot).ok()?;
+    let decode_result = catch_panic(|| decoder.decode(cluster_state.version(), machine_bytes)).ok()?;
+    let machine_state = decode_result.ok()?;
+    Some(DecodedSnapshot { cluster_state, machine_state })
 }
 
-/// Counts the effort to decode a state in a step of the node.
+/// Counts the effort of decoding a state on the node's own thread.
 pub(in crate::node) fn count_decoding_effort(state: &[u8]) {
     effort::spend(to_u64(state.len() / DECODED_BYTES_PER_UNIT));
 }

@@ -1,9 +1,9 @@
 //! Snapshots of this node: when one is built, and how it becomes durable and replaces entries of the log.
 //!
 //! ```text
-//!  applied far enough ─► BuildSnapshot ─► SnapshotBuilt ─► SaveSnapshot ─► SnapshotSaved ─► record, compact
-//!  received from the leader (transfer) ────────────────► SaveSnapshot ─► SnapshotSaved ─► restore, record
-//!  received before there is a membership (join) ───────► SaveSnapshot ─► SnapshotSaved ─► restore, TakenIn
+//!  applied far enough ─► BuildSnapshot ─► SnapshotBuilt ─► SaveSnapshot ─► SnapshotSaved ─► write batch, compact
+//!  received from the leader (transfer) ────────────────► SaveSnapshot ─► SnapshotSaved ─► restore, write batch
+//!  received before there is a membership (join) ───────► SaveSnapshot ─► SnapshotSaved ─► restore, become a member
 //! ```
 //!
 //! # A full disk
@@ -16,8 +16,11 @@
 //! # Ordering
 //!
 //! Building and saving do not block the node, and only one snapshot is in progress at a time. The commit point is the
-//! write batch that refers to the snapshot, which this module calls its *record*. The previous snapshot stays valid
-//! until that batch is durable. After that, the new snapshot replaces the entries that it covers.
+//! write batch that refers to the snapshot. The previous snapshot stays valid until that batch is durable. After that, the
+//! new snapshot replaces the entries that it covers.
+//!
+//! A snapshot that this node builds is [read back](read_back), that is, decoded again, before it is saved. A state for which that
+//! fails is *unreadable*.
 
 pub(super) mod jobs;
 pub(super) mod read_back;
@@ -46,17 +49,17 @@ use crate::raft::{self, Entry, Membership, Position, Recovered, Refusal, Snapsho
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 /// Delay after a snapshot of a leader that could not be used.
 const REFUSAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
-/// While the database is full, a snapshot is due when the log has grown by the disk's reserve divided by this.
+/// While the database is full, this many snapshots are taken for each growth of the log by the disk's reserved free space.
 const SNAPSHOTS_PER_RESERVE: u64 = 16;
 /// Space that a command is assumed to take in the log besides its own length, in bytes.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
 
-/// Snapshot in progress.
+/// The current step of the snapshot in progress. A `NodeId` and a `Term` are those of the leader that has sent the snapshot.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) enum SnapshotTask {
     /// The state at this position is being encoded.
     Building(Position, Membership),
-    /// The chunks of a large snapshot from this leader are being concatenated and decoded.
+    /// The chunks of a large snapshot are being assembled and decoded. This is unrelated to joining a cluster.
     Joining(NodeId, SnapshotMeta),
     /// A large state is being freed.
     Freeing,
@@ -64,14 +67,14 @@ pub(super) enum SnapshotTask {
     Saving(Snapshot),
     /// The latest snapshot, which has this index, is being saved again, because its file is damaged.
     Repairing(LogIndex),
-    /// A snapshot that this leader sent in this term is being saved.
+    /// The leader's snapshot has arrived completely, and is being saved.
     Receiving(NodeId, Term, Snapshot),
     /// The leader's snapshot is saved, and the state machine is to restore it.
     Restoring(NodeId, Term, Snapshot),
     /// The leader's snapshot is restored. It replaces the log as soon as the node knows a leader.
     Installing(NodeId, Term, Snapshot),
-    /// The record that names the last snapshot is being written. Until it is durable, saving another snapshot could
-    /// destroy the one that the record names.
+    /// The batch that refers to the latest snapshot is being written. Until it is durable, saving another snapshot could
+    /// destroy the one that the batch refers to.
     Recording,
 }
 
@@ -84,9 +87,10 @@ pub(super) struct Snapshots {
     pub(super) first_state: Option<Recovered>,
     /// Snapshot in progress.
     pub(super) task: Option<SnapshotTask>,
-    /// Index of the last state that was read back, if that failed.
+    /// Highest index at which the state was unreadable. `None` once a later state has been read back.
     pub(super) unreadable: Option<LogIndex>,
-    /// Whether the disk was full when the node started or measured it. A failed snapshot then does not halt the node.
+    /// Whether the disk had no space for the log or a snapshot when the node started or measured it. A failed snapshot then does
+    /// not halt the node.
     is_store_full: bool,
     /// Last index of the log when the disk became full, lowered if the log is truncated. Only a snapshot at or after it shows
     /// that the state fits on the disk.
@@ -99,7 +103,7 @@ pub(super) struct Snapshots {
     failed_state_bytes: usize,
     /// Time before which no snapshot is begun, because the last one has failed.
     retry_at: Option<Instant>,
-    /// The last delay of [`RETRY_BACKOFF`].
+    /// The last delay of [`RETRY_BACKOFF`], or zero before the first failure.
     backoff: Duration,
     /// The last snapshot of a leader that this node could not use.
     refused_snapshot: Option<RefusedSnapshot>,
@@ -112,16 +116,30 @@ struct RefusedSnapshot {
     reason: NotReady,
     /// Time before which the node accepts no snapshot.
     until: Instant,
+    /// The last delay of [`REFUSAL_BACKOFF`].
     backoff: Duration,
 }
 
-/// Returns the limit after which a node builds its first snapshot since its start.
+/// Returns by how many bytes the log must grow after `latest_snapshot` before the next snapshot is due.
+fn log_byte_threshold(cx: &Context, latest_snapshot: &Snapshot) -> u64 {
+    let mut threshold = cx.config.limits.snapshot_bytes;
+    let database = cx.database.resources;
+    if database.is_full {
+        // Frequent snapshots let the log and the database's journal reuse their space.
+        threshold = threshold.min(database.reserve / SNAPSHOTS_PER_RESERVE);
+    }
+    // A snapshot is only worth its cost when the log is much larger than the state.
+    let state_bytes = to_u64(latest_snapshot.state.len());
+    threshold.max(state_bytes.saturating_mul(2))
+}
+
+/// Lowers the threshold (in entries or bytes) of a node's first snapshot since its start by a fraction that depends on its ID.
 ///
-/// All nodes apply the same entries. With the same first limit, they would also build all snapshots at the same time,
-/// and every write would wait for busy disks and processors. With different ones, a majority is free to go on. The
-/// reversed bits of consecutive IDs are spread evenly.
+/// All nodes apply the same entries. With the same first threshold, they would build all snapshots at the same time, and every
+/// write would wait for busy disks and processors. With different ones, a majority is always free. The reversed bits of
+/// consecutive IDs are spread evenly.
 fn staggered_threshold(threshold: u64, node: NodeId) -> u64 {
-    // reduction = limit * fraction, where fraction = reversed ID / 2^64 is in [0, 1).
+    // reduction = threshold * fraction, where fraction = reversed ID / 2^64 is in [0, 1).
     let reduction = (u128::from(threshold) * u128::from(node.value().reverse_bits())) >> u64::BITS;
     threshold - u64::try_from(reduction).expect("the reduction is at most the limit")
 }
@@ -142,33 +160,33 @@ impl Snapshots {
         }
     }
 
-    /// Rations the space of the log, if the disk is full.
-    pub(super) fn with_free_log_bytes(self, bytes: Option<u64>) -> Snapshots {
-        let space_budget = if self.is_store_full {
-            bytes.map(|free_bytes| SpaceBudget { left: free_bytes, used: 0 })
-        } else {
-            None
-        };
-        Snapshots { space_budget, ..self }
+    /// Limits commands to the space that is left in the log, if the disk is full and the store has reported that space.
+    pub(super) fn with_free_log_bytes(mut self, free_bytes: Option<u64>) -> Snapshots {
+        if self.is_store_full {
+            self.space_budget = free_bytes.map(|free_bytes| SpaceBudget { left: free_bytes, used: 0 });
+        }
+        self
     }
 
-    /// Enters the state of a node that has started with a full log, which has space for this many bytes of entries.
-    pub(super) fn handle_full(&mut self, cx: &Context, space_for_entries: Option<u64>) {
+    /// Handles a log that has become full while the node runs. `free_log_bytes` is the space that is left for entries, if known.
+    pub(super) fn handle_full(&mut self, cx: &Context, free_log_bytes: Option<u64>) {
         self.is_wanted = true;
         self.is_store_full = true;
         self.was_log_full = true;
         self.last_index_when_full = cx.last_index();
-        self.space_budget = space_for_entries.map(|free_bytes| SpaceBudget { left: free_bytes, used: 0 });
+        self.space_budget = free_log_bytes.map(|free_bytes| SpaceBudget { left: free_bytes, used: 0 });
     }
 
-    /// Records a write of Raft, which may replace entries that were in the log at the start.
+    /// Lowers `last_index_when_full` if a write of Raft replaces entries up to that index.
     pub(super) fn on_persist(&mut self, persist: &raft::Persist) {
-        let before_first_entry =
-            persist.entries.first().map(|first| LogIndex::new(first.at.index.value() - 1));
-        let snapshot_index = persist.snapshot.as_ref().map(|snapshot| snapshot.at.index);
-        if let Some(last_kept_index) = snapshot_index.or(before_first_entry) {
-            self.last_index_when_full = self.last_index_when_full.min(last_kept_index);
-        }
+        let last_kept_index = if let Some(snapshot) = &persist.snapshot {
+            snapshot.at.index
+        } else if let Some(first_entry) = persist.entries.first() {
+            LogIndex::new(first_entry.at.index.value() - 1)
+        } else {
+            return;
+        };
+        self.last_index_when_full = self.last_index_when_full.min(last_kept_index);
     }
 
     /// Returns the length of the longest command for which a full log has space.
@@ -177,20 +195,20 @@ impl Snapshots {
     }
 
     /// Charges a command to the space budget, unless it was already in the log when the disk became full.
-    pub(super) fn charge_command(&mut self, index: LogIndex, length: usize) {
+    pub(super) fn charge_command(&mut self, index: LogIndex, length_bytes: usize) {
         if let Some(space_budget) = &mut self.space_budget
             && index > self.last_index_when_full
         {
-            space_budget.take(to_u64(length) + ENTRY_OVERHEAD_BYTES);
+            space_budget.take(to_u64(length_bytes) + ENTRY_OVERHEAD_BYTES);
         }
     }
 
-    /// Checks whether the state must not grow, because the disk was full.
+    /// Returns whether the state must not grow, because the disk was full.
     pub(super) fn is_store_full(&self) -> bool {
         self.is_store_full
     }
 
-    /// Returns the snapshot that is being saved.
+    /// Returns the new snapshot that is being saved, restored or installed.
     pub(super) fn pending_snapshot(&self) -> Option<&Snapshot> {
         match self.task.as_ref()? {
             SnapshotTask::Saving(snapshot)
@@ -205,19 +223,23 @@ impl Snapshots {
         }
     }
 
-    /// Shortens the delay before the next attempt if the disk is full. A command that was applied there may have shrunk the state.
+    /// Shortens the delay before the next attempt if the disk is full, because an applied command may have shrunk the state.
     pub(super) fn retry_soon_if_full(&mut self, now: Instant) {
-        if self.is_store_full {
-            self.retry_at = self.retry_at.map(|retry_at| retry_at.min(now + RETRY_BACKOFF.min));
+        if self.is_store_full
+            && let Some(retry_at) = self.retry_at
+        {
+            self.retry_at = Some(retry_at.min(now + RETRY_BACKOFF.min));
         }
     }
 
-    /// Records that the state at this index could not be read back, and reports it unless that is known.
+    /// Records that the state at `index` could not be read back. Only the first of consecutive failures is reported.
     pub(super) fn record_unreadable(&mut self, cx: &mut Context, index: LogIndex, reason: String) {
-        if self.unreadable.is_none() {
+        if let Some(unreadable_index) = self.unreadable {
+            self.unreadable = Some(unreadable_index.max(index));
+        } else {
             cx.emit_event(Event::StateUnreadable { at: index, reason });
+            self.unreadable = Some(index);
         }
-        self.unreadable = self.unreadable.max(Some(index));
     }
 
     /// Records that the state at this index was read back.
@@ -229,7 +251,7 @@ impl Snapshots {
         }
     }
 
-    /// Ends the delay after a state that could not be read back, because an operator wants to know whether it still cannot.
+    /// Cancels the backoff after an unreadable state, so that a snapshot that an operator requests is tried at once.
     pub(super) fn retry_unreadable(&mut self) {
         if self.unreadable.is_some() {
             self.retry_at = None;
@@ -254,39 +276,36 @@ impl Snapshots {
     }
 
     /// Forgets the refused snapshot once the node has applied its index from the log.
-    pub(super) fn on_applied(&mut self, applied: LogIndex) {
-        if self.refused_snapshot.as_ref().is_some_and(|refused| refused.index <= applied) {
+    pub(super) fn on_applied(&mut self, applied_index: LogIndex) {
+        if self.refused_snapshot.as_ref().is_some_and(|refused| refused.index <= applied_index) {
             self.refused_snapshot = None;
         }
     }
 
     /// Returns whether enough was applied since the last snapshot, or a later one is needed at once.
     pub(super) fn is_due(&self, cx: &Context) -> bool {
-        let limits = cx.config.limits;
         let Some(raft) = &cx.raft else { return false };
         let Some(snapshot) = &cx.snapshot else { return false };
         let applied_index = raft.indexes().applied;
         let entries_since_snapshot = applied_index.value().saturating_sub(snapshot.at.index.value());
-        let state_bytes = to_u64(snapshot.state.len());
-        // Beside a full database, frequent snapshots let the log and the journal reuse their space.
-        let database = cx.database.resources;
-        let bytes_max = if database.is_full {
-            limits.snapshot_bytes.min(database.reserve / SNAPSHOTS_PER_RESERVE)
-        } else {
-            limits.snapshot_bytes
-        };
-        // A snapshot is only worth its cost when the log is much larger than the state.
-        let log_bytes_max = bytes_max.max(state_bytes.saturating_mul(2));
+        if self.task.is_some() || entries_since_snapshot == 0 {
+            return false;
+        }
+        let has_unapplied_backlog = self.is_store_full && applied_index < self.last_index_when_full;
+        let is_backing_off = self.retry_at.is_some_and(|retry_at| cx.now < retry_at);
+        if has_unapplied_backlog || is_backing_off {
+            return false;
+        }
+        let mut entry_threshold = cx.config.limits.snapshot_entries;
+        let mut byte_threshold = log_byte_threshold(cx, snapshot);
         let is_first_snapshot = cx.stats.snapshots_built == 0;
-        let staggered = |threshold| {
-            if is_first_snapshot { staggered_threshold(threshold, cx.config.id) } else { threshold }
-        };
-        let is_log_long = entries_since_snapshot >= staggered(limits.snapshot_entries).max(1)
-            || cx.bytes_since_snapshot >= staggered(log_bytes_max);
-        let is_due = is_log_long || self.is_wanted;
-        let is_below_index_when_full = self.is_store_full && applied_index < self.last_index_when_full;
-        let must_wait = is_below_index_when_full || self.retry_at.is_some_and(|retry_at| cx.now < retry_at);
-        self.task.is_none() && entries_since_snapshot > 0 && is_due && !must_wait
+        if is_first_snapshot {
+            entry_threshold = staggered_threshold(entry_threshold, cx.config.id);
+            byte_threshold = staggered_threshold(byte_threshold, cx.config.id);
+        }
+        self.is_wanted
+            || entries_since_snapshot >= entry_threshold
+            || cx.bytes_since_snapshot >= byte_threshold
     }
 
     /// Begins a snapshot of a copy of the current state.
@@ -301,13 +320,14 @@ impl Snapshots {
         self.request_job(cx, SnapshotTask::Building(at, membership));
     }
 
-    /// Asks the driver to run the job that was begun for this task.
+    /// Asks the driver to run the job that was queued for `task`. That job also drops the garbage.
     pub(super) fn request_job(&mut self, cx: &mut Context, task: SnapshotTask) {
         self.task = Some(task);
         cx.has_garbage = false;
         cx.outputs.push_back(Output::BuildSnapshot);
     }
 
+    /// Drops the large values that the node has discarded, in a job of its own, unless a snapshot is in progress.
     pub(super) fn free_garbage(&mut self, cx: &mut Context) {
         if cx.has_garbage && self.task.is_none() {
             // Each job first drops the garbage, and this one does nothing else.
@@ -321,7 +341,7 @@ impl Snapshots {
         if snapshot.state.is_empty() {
             // The next round of maintenance reports the error of a database.
             if !cx.has_database {
-                let reason = cx.jobs.failure();
+                let reason = cx.jobs.build_error();
                 self.record_unreadable(cx, snapshot.at.index, reason);
             }
             return self.postpone_snapshot(cx);
@@ -331,7 +351,8 @@ impl Snapshots {
         // only at the longest backoff, to find out whether an operator has freed space.
         let has_failed_before = self.failed_state_bytes > 0;
         let is_as_large_as_failed = has_failed_before && snapshot.state.len() >= self.failed_state_bytes;
-        if self.is_store_full && is_as_large_as_failed && self.backoff < RETRY_BACKOFF.max {
+        let is_at_longest_backoff = self.backoff >= RETRY_BACKOFF.max;
+        if self.is_store_full && is_as_large_as_failed && !is_at_longest_backoff {
             cx.discard(snapshot.state.len(), snapshot);
             return self.postpone_snapshot(cx);
         }
@@ -348,7 +369,9 @@ impl Snapshots {
         self.task = Some(make_task(snapshot));
     }
 
-    /// Saves the latest snapshot again. If another one is in progress, the next pass of the scrub shows whether that is still needed.
+    /// Saves the latest snapshot again, because the scrub has found its file damaged.
+    ///
+    /// Does nothing while another snapshot is in progress. The next pass of the scrub finds any damage that remains.
     pub(super) fn repair(&mut self, cx: &mut Context) {
         if self.task.is_none()
             && let Some(latest_snapshot) = cx.snapshot.clone()
@@ -357,7 +380,9 @@ impl Snapshots {
         }
     }
 
-    /// Compacts the log with a snapshot of this node, unless a later one was received meanwhile.
+    /// Compacts the log with a saved snapshot, unless a later one was received meanwhile.
+    ///
+    /// `next_indexes` has the next entry that each running follower needs.
     pub(super) fn compact_with(
         &mut self,
         cx: &mut Context,
@@ -380,21 +405,29 @@ impl Snapshots {
         replace_latest(cx, snapshot);
     }
 
-    /// Ends the work on a snapshot when the record that names it is durable.
+    /// Ends the work on a snapshot when the batch that refers to it is durable, and decides whether the disk still counts as full.
+    ///
+    /// `is_full_for_records` says whether the partition replicas still reject records for lack of space.
     pub(super) fn handle_snapshot_durable(&mut self, cx: &Context, is_full_for_records: bool) {
-        if matches!(self.task, Some(SnapshotTask::Recording)) {
-            self.task = None;
-            let recorded_index = cx.snapshot.as_ref().map(|snapshot| snapshot.at.index);
-            let awaits_store = is_full_for_records || (self.was_log_full && self.space_budget.is_some());
-            let proves_space = recorded_index.is_some_and(|index| index >= self.last_index_when_full);
-            if proves_space && !awaits_store {
-                self.is_store_full = false;
-                self.space_budget = None;
-            }
+        if !matches!(self.task, Some(SnapshotTask::Recording)) {
+            return;
+        }
+        self.task = None;
+        // A full log counts as full until the store reports free space, which clears the budget.
+        let is_log_still_full = self.was_log_full && self.space_budget.is_some();
+        if self.latest_snapshot_proves_space(cx) && !is_full_for_records && !is_log_still_full {
+            self.is_store_full = false;
+            self.space_budget = None;
         }
     }
 
-    /// Halts the node, because a snapshot could not be saved. If the disk was full before, tries again later.
+    /// Returns whether the latest snapshot covers all entries from before the disk became full, which shows that the state fits.
+    fn latest_snapshot_proves_space(&self, cx: &Context) -> bool {
+        cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at.index >= self.last_index_when_full)
+    }
+
+    /// Handles a snapshot that could not be saved. Returns the reason to halt the node, unless this was a repair, or the disk was
+    /// known to be full, in which case the snapshot is retried later.
     pub(super) fn handle_save_failed(&mut self, cx: &mut Context, reason: String) -> Result<(), Halt> {
         if matches!(self.task, Some(SnapshotTask::Repairing(_))) {
             self.task = None;
@@ -418,7 +451,7 @@ impl Snapshots {
         self.retry_at = Some(cx.now + self.backoff);
     }
 
-    /// Saves a received snapshot. There is no state if its checksum was wrong.
+    /// Saves a snapshot from the leader. `state` is `None` if its checksum was wrong.
     pub(super) fn save_received(
         &mut self,
         cx: &mut Context,
@@ -447,7 +480,7 @@ impl Part for Snapshots {
         if self.task.is_none() { self.retry_at } else { None }
     }
 
-    /// Ends the delay. The node considers a snapshot after each timeout, because that needs the state machine.
+    /// Ends an expired backoff. The caller begins the next attempt, because that needs the state machine.
     fn handle_timeout(&mut self, cx: &mut Context) {
         if self.task.is_none() && self.retry_at.is_some_and(|retry_at| retry_at <= cx.now) {
             self.retry_at = None;
@@ -459,11 +492,7 @@ impl Part for Snapshots {
         self.failed_state_bytes = 0;
         self.space_budget = None;
         self.retry_soon_if_full(cx.now);
-        if cx
-            .snapshot
-            .as_ref()
-            .is_some_and(|latest_snapshot| latest_snapshot.at.index >= self.last_index_when_full)
-        {
+        if self.latest_snapshot_proves_space(cx) {
             self.is_store_full = false;
         }
     }
@@ -478,7 +507,7 @@ fn replace_latest(cx: &mut Context, snapshot: Snapshot) {
 
 /// Returns how many of the last entries in a snapshot stay in memory. `next_indexes` has the next entry of each running follower.
 ///
-/// The configured number stays, for followers that are away for a short time. A leader also keeps what a running
+/// The configured number stays, for followers that are briefly disconnected. A leader also keeps what a running
 /// follower lacks. Otherwise, if it builds snapshots faster than it can send one, the entries after each snapshot
 /// would be gone when the snapshot has arrived. The follower would then need the next one, and never catch up.
 ///
@@ -503,7 +532,9 @@ fn entries_to_retain(
     let fitting_count =
         raft.entries_fitting(snapshot_index, missing_count_max, limits.retained_bytes.max(state_bytes));
     // A follower needs all entries that it lacks, so followers whose entries do not fit are ignored.
-    missing_counts.into_iter().filter(|count| *count <= fitting_count).fold(configured_count, u64::max)
+    let needed_count =
+        missing_counts.into_iter().filter(|count| *count <= fitting_count).max().unwrap_or_default();
+    configured_count.max(needed_count)
 }
 
 #[cfg(test)]

@@ -6,17 +6,21 @@
 //!                                    └────────────────────────────────────────────────────────────────┘
 //! ```
 //!
+//! A *round* is one run of the periodic maintenance job. While the node lacks its state, a round also checks the database for a
+//! [gap](StateGap), stores the last received chunk, and produces the request for the next one. A *copy* is a database that is
+//! fetched from another node, the *source*.
+//!
 //! Requests and chunks are opaque here. One is in flight at a time, which bounds the memory on both sides. A source answers
 //! a repeated request with an empty chunk, which is a [probe](crate::base::flow): if it arrives, the chunk before it was lost.
 //!
 //! # A node without its state
 //!
 //! It keeps its log and votes, but it neither campaigns nor acknowledges entries. So every committed entry is on a quorum of
-//! nodes that can apply it, and no learner is promoted before it has the state. Its leader learns of that from its reports of
-//! fitness, and counts it neither for a change of the membership nor as a successor.
+//! nodes that can apply it, and no learner is promoted before it has the state. The node reports this condition to its leader,
+//! which then counts it neither for a change of the membership nor as a successor.
 //!
-//! It still installs snapshots, which are small. A copy can be newer than its snapshot, and then lacks the answers that the
-//! sessions in between need. The node asks the leader for a later snapshot in that case, and accepts it even if its own log
+//! It still installs snapshots, which are small. A copy can be newer than the node's snapshot. The node then lacks the cached
+//! session responses for the entries in between, so it asks the leader for a later snapshot, and accepts it even if its own log
 //! contains that index.
 //!
 //! A new leader may need this very node for its quorum. It learns from the node's heartbeat responses that the node's snapshot
@@ -54,16 +58,16 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 const PARTS_PER_CHUNK: u64 = 4;
 /// Maximum size of a chunk.
 const CHUNK_BYTES_MAX: u64 = 2 * 1024 * 1024;
-/// Number of requests without progress after which the node turns to the leader.
+/// Number of requests without progress after which the node makes the leader its source.
 const ATTEMPTS_BEFORE_LEADER: u32 = 3;
 /// Longest timeout of a request, in election timeouts.
 const REQUEST_ELECTION_TIMEOUTS_MAX: u32 = 8;
 /// Number of requests without progress after which the node tries a voter other than the leader.
 const ATTEMPTS_BEFORE_OTHER_VOTER: u32 = 12;
-/// Factor of the longest election timeout after which a leader that has committed nothing counts as stalled.
+/// Time after which a leader that has committed nothing counts as stalled, in election timeouts.
 const STALLED_AFTER_ELECTION_TIMEOUTS: u32 = 4;
 
-/// The maintenance of this node's database.
+/// The maintenance of this node's database, and the transfers of its content from and to other nodes.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct StateTransfer {
     /// Time of the next round, unless one is running.
@@ -76,11 +80,11 @@ pub(in crate::node) struct StateTransfer {
     database_index: LogIndex,
     /// `None` unless this node is fetching its state.
     transfer: Option<Transfer>,
-    /// Number of the last request.
+    /// Sequence number of this node's last request. A repeated request keeps its number.
     request_number: u64,
     /// Nodes for which a job is reading a chunk, with the numbers of their requests.
     reading_requests: SortedMap<NodeId, u64>,
-    /// Number of the last request of each node that has got a chunk.
+    /// For each node, the sequence number of the last request that this node has answered with a chunk.
     served_requests: SortedMap<NodeId, u64>,
 }
 
@@ -110,7 +114,6 @@ struct Transfer {
     first_sent_at: Instant,
     /// Number of times that a request was sent since the last progress.
     attempts: u32,
-
     received_bytes: u64,
 }
 
@@ -121,7 +124,7 @@ struct StateChunk {
     bytes: Bytes,
 }
 
-/// Redacts a request as in the result of a round, because a replay compares the two.
+/// Serializes a request for a flight recording. It must be redacted like [`Round::request`], because a replay compares the two.
 fn serialize_request<S: Serializer>(request: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
     payload::plain(request, serializer)
 }
@@ -140,15 +143,16 @@ impl StateTransfer {
         Some(FetchProgress { gap: transfer.gap, received_bytes: transfer.received_bytes })
     }
 
-    /// Returns whether the database is at the applied index, so that a view of it may be used.
+    /// Returns whether the database has the state and is not ahead of the applied index, so that it may be read.
     pub(in crate::node) fn is_current(&self, cx: &Context) -> bool {
         !cx.lacks_state && self.database_index <= cx.applied
     }
 
     /// Records that the latest snapshot is durable.
     pub(in crate::node) fn record_durable_snapshot(&mut self, cx: &Context) {
-        self.checkpoint_index =
-            cx.snapshot.as_ref().map_or(self.checkpoint_index, |snapshot| snapshot.at.index);
+        if let Some(snapshot) = &cx.snapshot {
+            self.checkpoint_index = snapshot.at.index;
+        }
         if cx.lacks_state {
             self.maintain_soon(cx);
         }
@@ -160,14 +164,17 @@ impl StateTransfer {
     }
 
     fn next_round_due_at(&self, cx: &Context) -> Option<Instant> {
-        let due_at = if cx.database.is_round_due() { cx.now } else { self.next_round_at };
-        (cx.has_database && cx.raft.is_some() && self.running_round.is_none()).then_some(due_at)
+        if !cx.has_database || cx.raft.is_none() || self.running_round.is_some() {
+            return None;
+        }
+        Some(if cx.database.is_round_due() { cx.now } else { self.next_round_at })
     }
 
-    /// Returns the next round, and counts it as running.
+    /// Marks the next round as running, and returns the input of its job.
     pub(in crate::node) fn begin_round(&mut self, cx: &mut Context) -> Maintenance {
-        // Until the snapshot is durable, a restart would need the state of the one before.
-        let should_check_state = cx.lacks_state && self.checkpoint_index >= cx.applied;
+        // Until a restored snapshot is durable, the database must stay as it is: a restart would need the previous state.
+        let is_snapshot_durable = self.checkpoint_index >= cx.applied;
+        let should_check_state = cx.lacks_state && is_snapshot_durable;
         self.running_round = Some(if should_check_state { RoundKind::Check } else { RoundKind::Maintain });
         self.next_round_at = cx.now + MAINTENANCE_INTERVAL;
         let chunk = if should_check_state && let Some(transfer) = &mut self.transfer {
@@ -192,28 +199,35 @@ impl StateTransfer {
         if kind != Some(RoundKind::Check) {
             return false;
         }
-        let Some(Round { report, resources, request }) = round else { return false };
-        self.database_index = report.head;
+        let Some(round) = round else { return false };
+        self.database_index = round.report.head;
         if let Some(transfer) = &mut self.transfer
-            && let Some((bytes, _)) = report.stored
+            && let Some((stored_bytes, _rate_limit_delay)) = round.report.stored
         {
-            transfer.received_bytes += bytes;
+            transfer.received_bytes += stored_bytes;
         }
-        let Some(gap) = report.gap else {
-            cx.lacks_state = false;
-            if let Some(Transfer { source, received_bytes, .. }) = self.transfer.take() {
-                // The source releases its view when it sees this request.
-                self.request_number += 1;
-                if let Some(source) = source {
-                    send(cx, source, StateMessage::Request(self.request_number, request.clone()));
-                }
-                cx.emit_event(Event::StateFetched { bytes: received_bytes });
+        if let Some(gap) = round.report.gap {
+            self.continue_transfer(cx, round, gap);
+            return false;
+        }
+        cx.lacks_state = false;
+        if let Some(Transfer { source, received_bytes, .. }) = self.transfer.take() {
+            // A last request tells the source to release its view of the database.
+            self.request_number += 1;
+            if let Some(source) = source {
+                send(cx, source, StateMessage::Request(self.request_number, round.request.clone()));
             }
-            return true;
-        };
+            cx.emit_event(Event::StateFetched { bytes: received_bytes });
+        }
+        true
+    }
+
+    /// Schedules the next request after a round that has found a gap. Begins the transfer if there is none.
+    fn continue_transfer(&mut self, cx: &mut Context, round: &Round, gap: StateGap) {
+        let Round { report, resources, request } = round;
         let transfer = self.transfer.get_or_insert_with(|| {
             cx.emit_event(Event::FetchingState(gap));
-            // A copy continues after a restart.
+            // An unfinished copy on the disk is resumed after a restart.
             let received_bytes = resources.copied_bytes;
             Transfer {
                 gap,
@@ -229,10 +243,11 @@ impl StateTransfer {
         transfer.gap = gap;
         let has_request_changed = transfer.request != *request;
         transfer.request = request.clone();
+        // The database installs a complete copy over several rounds.
         if resources.has_more {
             self.next_round_at = cx.now;
         }
-        if let Some((_, rate_limit_delay)) = report.stored {
+        if let Some((_stored_bytes, rate_limit_delay)) = report.stored {
             transfer.attempts = 0;
             transfer.next_send_at = Some(cx.now.max(transfer.first_sent_at + rate_limit_delay));
         } else if transfer.next_send_at.is_none() && transfer.chunk.is_none() {
@@ -241,9 +256,8 @@ impl StateTransfer {
             if has_request_changed && transfer.attempts > 0 {
                 self.request_number += 1;
             }
-            transfer.next_send_at = Some(
-                cx.now + cx.config.timing.heartbeat_interval * transfer.attempts.min(ATTEMPTS_BEFORE_LEADER),
-            );
+            let backoff_steps = transfer.attempts.min(ATTEMPTS_BEFORE_LEADER);
+            transfer.next_send_at = Some(cx.now + cx.config.timing.heartbeat_interval * backoff_steps);
             // The leader answers, but offers nothing. Perhaps it cannot read its database.
             if transfer.attempts >= ATTEMPTS_BEFORE_OTHER_VOTER
                 && gap != StateGap::Ahead
@@ -253,18 +267,19 @@ impl StateTransfer {
                 transfer.attempts = 0;
             }
         }
-        false
     }
 
     /// Sends the request of the transfer, if that is due.
     fn send_request(&mut self, cx: &mut Context) {
         let Some(transfer) = &mut self.transfer else { return };
-        if transfer.next_send_at.is_none_or(|due_at| cx.now < due_at) {
+        let is_due = transfer.next_send_at.is_some_and(|due_at| due_at <= cx.now);
+        if !is_due {
             return;
         }
-        let leader = if cx.leader() == Some(cx.config.id) { None } else { cx.leader() };
-        if transfer.source.is_none() || (transfer.attempts >= ATTEMPTS_BEFORE_LEADER && leader.is_some()) {
-            transfer.source = leader;
+        let remote_leader = if cx.leader() == Some(cx.config.id) { None } else { cx.leader() };
+        let should_try_leader = transfer.attempts >= ATTEMPTS_BEFORE_LEADER && remote_leader.is_some();
+        if transfer.source.is_none() || should_try_leader {
+            transfer.source = remote_leader;
         }
         let Some(source) = transfer.source else {
             transfer.next_send_at = Some(cx.now + cx.config.timing.heartbeat_interval);
@@ -283,13 +298,13 @@ impl StateTransfer {
         send(cx, source, StateMessage::Request(self.request_number, transfer.request.clone()));
         if transfer.gap == StateGap::Ahead
             && self.database_index > cx.applied
-            && let Some(leader) = leader
+            && let Some(leader) = remote_leader
         {
             send(cx, leader, StateMessage::WantsSnapshot(self.database_index));
         }
     }
 
-    /// Passes the answer to the last request to the next round.
+    /// Handles the response to this node's last request: keeps the chunk for the next round to store.
     pub(in crate::node) fn handle_chunk(
         &mut self,
         cx: &Context,
@@ -326,7 +341,8 @@ impl StateTransfer {
             return;
         }
         cx.record_fetch(from);
-        if self.served_requests.get(&from) == Some(&request_number) {
+        let is_repeated_request = self.served_requests.get(&from) == Some(&request_number);
+        if is_repeated_request {
             return send(cx, from, StateMessage::Chunk(request_number, Bytes::new()));
         }
         self.reading_requests.insert(from, request_number);
@@ -339,7 +355,8 @@ impl StateTransfer {
             is_latest: has_latest_state(cx),
             copy_id,
         };
-        spawn_database_job(cx, JobResult::ChunkRead { to: from, chunk: Bytes::new() }, move |database| {
+        let result_if_not_run = JobResult::ChunkRead { to: from, chunk: Bytes::new() };
+        spawn_database_job(cx, result_if_not_run, move |database| {
             let chunk_result = database.serve(options, &request);
             database.check_failure()?;
             Ok(match chunk_result {
@@ -352,7 +369,7 @@ impl StateTransfer {
         });
     }
 
-    /// Commits up to the index of a follower's copy, if this leader is stalled and its own database has reached that index.
+    /// Commits up to `index`, which a follower's copy has reached, if this leader is stalled and its own database has reached it too.
     pub(in crate::node) fn commit_if_stalled(&self, cx: &mut Context, index: LogIndex) {
         let is_in_database = !cx.lacks_state && index <= self.database_index;
         if is_in_database
@@ -363,7 +380,7 @@ impl StateTransfer {
         }
     }
 
-    /// Sends the chunk that a job has read.
+    /// Sends the chunk that a job has read. An empty chunk means that this node cannot supply one.
     pub(in crate::node) fn handle_chunk_read(&mut self, cx: &mut Context, to: NodeId, chunk: Bytes) {
         let Some(request_number) = self.reading_requests.remove(&to) else { return };
         if !chunk.is_empty() {
@@ -397,9 +414,9 @@ fn has_latest_state(cx: &Context) -> bool {
 /// Returns whether this node has led for several election timeouts without committing an entry of its term.
 fn is_leader_stalled(cx: &Context) -> bool {
     let Some(raft) = &cx.raft else { return false };
-    let Some(start) = cx.leadership_start else { return false };
-    !raft.has_committed_in_its_term()
-        && cx.now >= start.at + cx.election_timeout_max() * STALLED_AFTER_ELECTION_TIMEOUTS
+    let Some(leadership_start) = cx.leadership_start else { return false };
+    let stalled_at = leadership_start.at + cx.election_timeout_max() * STALLED_AFTER_ELECTION_TIMEOUTS;
+    !raft.has_committed_in_its_term() && cx.now >= stalled_at
 }
 
 fn send(cx: &mut Context, to: NodeId, message: StateMessage) {
@@ -413,8 +430,8 @@ fn spawn_database_job(
     work: impl FnOnce(&DatabaseHandle) -> Result<JobResult, CallError> + Send + 'static,
 ) {
     let Some(database) = cx.jobs.database.clone() else { return };
-    let work = move || work(&database).unwrap_or_else(|error| JobResult::DatabaseFailed(error.message));
-    cx.jobs.background.push_back(Work::on_copy(result_if_not_run, work));
+    let job = move || work(&database).unwrap_or_else(|error| JobResult::DatabaseFailed(error.message));
+    cx.jobs.background.push_back(Work::on_copy(result_if_not_run, job));
 }
 
 impl Part for StateTransfer {
@@ -427,7 +444,8 @@ impl Part for StateTransfer {
         self.send_request(cx);
         if self.next_round_due_at(cx).is_some_and(|due_at| due_at <= cx.now) {
             let maintenance = self.begin_round(cx);
-            spawn_database_job(cx, JobResult::DatabaseMaintained(None), move |database| {
+            let result_if_not_run = JobResult::DatabaseMaintained(None);
+            spawn_database_job(cx, result_if_not_run, move |database| {
                 let round = database.maintain(maintenance)?;
                 Ok(JobResult::DatabaseMaintained(Some(Box::new(round))))
             });

@@ -1,4 +1,4 @@
-//! Transfers snapshots from a leader to a follower, in acknowledged chunks on a separate lane.
+//! Transfers snapshots from a leader to a follower, in acknowledged chunks that do not delay Raft's own messages.
 //!
 //! The leader keeps a [window](crate::base::flow) of chunks in flight. When the follower falls silent, the leader sends an empty
 //! chunk as a probe, and an acknowledgement without progress then shows that chunks were lost. The leader resumes at that offset.
@@ -6,7 +6,7 @@
 //! the same snapshot.
 //!
 //! The follower receives one snapshot at a time, and accepts chunks only from the leader of its
-//! term. It keeps a few that arrive early. The complete state must match the checksum that the first chunk announced.
+//! term. It buffers a few that arrive out of order. The complete state must match the checksum that the first chunk announced.
 //!
 //! The follower reports a transfer as complete only after it has restored the state. While it saves the state, which
 //! may take long, it acknowledges all bytes without reporting completion.
@@ -16,6 +16,9 @@
 //!
 //! A follower keeps received chunks in memory, so after a restart its first response restarts the transfer. It drops
 //! the chunks when its log has passed the snapshot.
+//!
+//! In the released messages, a chunk is a [`SnapshotMessage::Part`], whose `parcel` is the snapshot's metadata, and an
+//! acknowledgement is a [`SnapshotMessage::Received`]. [`Refusal::SnapshotBehind`] means that the log already covers a snapshot.
 
 use core::time::Duration;
 
@@ -37,11 +40,11 @@ use crate::node::protocol::message::PeerMessage;
 use crate::node::{SnapshotMessage, SnapshotMeta};
 use crate::raft::{self, Position, Refusal, Snapshot};
 
-/// Maximum number of chunks in flight to one follower. The released message for a chunk is [`SnapshotMessage::Part`].
+/// Maximum number of chunks in flight to one follower.
 const CHUNKS_IN_FLIGHT_MAX: u64 = 32;
-/// Factor of the longest election timeout after which a silent follower gets a probe.
+/// Time after which a silent follower gets a probe, in election timeouts.
 const PROBE_AFTER_ELECTION_TIMEOUTS: u32 = 2;
-/// Maximum number of probes without progress, after which the transfer is given up.
+/// Maximum number of probes without progress, after which the transfer fails.
 const PROBES_MAX: u32 = 5;
 
 /// Snapshot that is being sent.
@@ -70,14 +73,15 @@ impl OutgoingTransfer {
     fn send_chunks(&mut self, cx: &mut Context, to: NodeId) {
         let window_bytes = to_u64(self.window.limit());
         let chunk_bytes = cx.config.limits.snapshot_part_bytes.clamp(1, to_u64(self.window.chunk_bytes()));
-        let window_end = self.acknowledged_bytes + window_bytes.min(CHUNKS_IN_FLIGHT_MAX * chunk_bytes);
+        let in_flight_bytes_max = window_bytes.min(CHUNKS_IN_FLIGHT_MAX * chunk_bytes);
+        let window_end = self.acknowledged_bytes + in_flight_bytes_max;
         while self.sent_bytes < self.meta.length.min(window_end) {
             let offset = self.sent_bytes;
-            let end = self.meta.length.min(offset + chunk_bytes);
-            let bytes = self.state.slice(to_usize(offset)..to_usize(end));
+            let chunk_end = self.meta.length.min(offset + chunk_bytes);
+            let bytes = self.state.slice(to_usize(offset)..to_usize(chunk_end));
             let meta = self.meta.clone();
             cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Part { parcel: meta, offset, bytes }));
-            self.sent_bytes = end;
+            self.sent_bytes = chunk_end;
         }
     }
 
@@ -98,7 +102,7 @@ impl OutgoingTransfer {
 struct IncomingTransfer {
     from: NodeId,
     meta: SnapshotMeta,
-    state: Received,
+    state: ReceivedPrefix,
     /// Chunks that have overtaken an earlier one, by offset.
     early_chunks: SortedMap<u64, SnapshotChunk>,
 }
@@ -106,8 +110,9 @@ struct IncomingTransfer {
 /// The received prefix of a state. It stays in the chunks in which it arrived, so that a copy of the node's state for the
 /// flight recorder can share them.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-struct Received {
+struct ReceivedPrefix {
     chunks: Vec<SnapshotChunk>,
+    /// Total length of the chunks in bytes.
     length: u64,
 }
 
@@ -115,9 +120,10 @@ struct Received {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct SnapshotChunk(#[serde(serialize_with = "payload::part")] Bytes);
 
-impl Received {
+impl ReceivedPrefix {
     fn push(&mut self, chunk: SnapshotChunk) {
-        self.length += to_u64(chunk.0.len());
+        let SnapshotChunk(bytes) = &chunk;
+        self.length += to_u64(bytes.len());
         self.chunks.push(chunk);
     }
 
@@ -127,17 +133,19 @@ impl Received {
 }
 
 impl IncomingTransfer {
-    /// Appends a chunk and those that have overtaken it, or keeps it for later if it is early itself.
+    /// Buffers a chunk, and moves all buffered chunks that continue the received prefix into it.
     fn add_chunk(&mut self, offset: u64, bytes: &[u8]) {
-        let fits = to_u64(bytes.len()) <= self.meta.length.saturating_sub(offset);
-        if !fits || bytes.is_empty() || offset < self.state.length {
+        let is_within_snapshot = to_u64(bytes.len()) <= self.meta.length.saturating_sub(offset);
+        let is_duplicate = offset < self.state.length;
+        if !is_within_snapshot || bytes.is_empty() || is_duplicate {
             return;
         }
         self.early_chunks.insert(offset, SnapshotChunk(Bytes::copy_from_slice(bytes)));
-        while let Some((offset, chunk)) =
-            self.early_chunks.pop_first_if(|offset, _| *offset <= self.state.length)
+        while let Some((chunk_offset, chunk)) =
+            self.early_chunks.pop_first_if(|chunk_offset, _| *chunk_offset <= self.state.length)
         {
-            if offset == self.state.length {
+            // A chunk that overlaps the prefix is dropped.
+            if chunk_offset == self.state.length {
                 self.state.push(chunk);
             }
         }
@@ -160,6 +168,13 @@ struct IncomingChunk {
     bytes: Bytes,
 }
 
+/// A snapshot whose chunks have all arrived.
+pub(in crate::node) struct CompleteTransfer {
+    pub(in crate::node) from: NodeId,
+    pub(in crate::node) meta: SnapshotMeta,
+    pub(in crate::node) chunks: Vec<Bytes>,
+}
+
 /// Snapshot transfers from and to this node.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Transfers {
@@ -173,6 +188,10 @@ impl Transfers {
     /// Returns the lowest index of a snapshot with which a joining node may begin.
     pub(in crate::node) fn first_snapshot_index_min(&self, node: NodeId) -> Option<LogIndex> {
         self.admission_indexes.get(&node).copied()
+    }
+
+    pub(in crate::node) fn is_sending_to(&self, node: NodeId) -> bool {
+        self.outgoing.contains_key(&node)
     }
 
     /// Iterates over the nodes that receive a snapshot, each with the index of that snapshot.
@@ -197,12 +216,12 @@ impl Transfers {
         is_member
     }
 
-    /// Begins to send the first snapshot to a joining node. Returns false if a later one is needed.
+    /// Begins to send the first snapshot to a joining node. Returns `false` if a later snapshot is needed.
     ///
     /// That node does not take part in consensus yet, so Raft cannot know what it lacks. The snapshot must not be
     /// older than its admission: an older one may list it as the voter that it was before its disk was damaged.
     pub(in crate::node) fn try_send_first_snapshot(&mut self, cx: &mut Context, to: NodeId) -> bool {
-        if self.outgoing.contains_key(&to) {
+        if self.is_sending_to(to) {
             return true;
         }
         let admission_index = *self.admission_indexes.entry(to).or_insert(cx.applied);
@@ -221,7 +240,7 @@ impl Transfers {
             at: snapshot.at,
             membership: snapshot.membership.clone(),
             length: to_u64(snapshot.state.len()),
-            checksum: cx.jobs.checksum(&snapshot.state),
+            checksum: cx.jobs.latest_checksum(&snapshot.state),
         };
         let mut outgoing = OutgoingTransfer {
             meta,
@@ -264,13 +283,13 @@ impl Transfers {
         cx: &mut Context,
         from: NodeId,
         term: Term,
-        at: Position,
+        position: Position,
         received_bytes: u64,
         is_done: bool,
     ) {
         let timeout_at = cx.now + probe_timeout(cx);
         let Some(outgoing) = self.outgoing.get_mut(&from) else { return };
-        let is_same_transfer = outgoing.meta.term == term && outgoing.meta.at == at;
+        let is_same_transfer = outgoing.meta.term == term && outgoing.meta.at == position;
         if !is_same_transfer || received_bytes > outgoing.meta.length {
             return;
         }
@@ -287,7 +306,9 @@ impl Transfers {
             // The probe has arrived but the chunks before it have not, so they are sent again.
             outgoing.sent_bytes = received_bytes;
         }
-        if received_bytes > outgoing.acknowledged_bytes || received_bytes == outgoing.meta.length {
+        // A follower that is saving the snapshot repeats its last acknowledgement, which keeps the transfer alive.
+        let has_all_bytes = received_bytes == outgoing.meta.length;
+        if received_bytes > outgoing.acknowledged_bytes || has_all_bytes {
             // Bytes beyond `sent_bytes` may come from an earlier leader, so they must not enlarge the window.
             let delivered_bytes =
                 received_bytes.min(outgoing.sent_bytes).saturating_sub(outgoing.acknowledged_bytes);
@@ -324,7 +345,10 @@ impl Transfers {
         let IncomingChunk { meta, offset, bytes } = chunk;
         match admit_snapshot(cx, join_state, snapshots, from, &meta) {
             Ok(()) => {}
-            Err(Refusal::SnapshotBehind) => return acknowledge_unneeded(cx, from, &meta, 0),
+            Err(Refusal::SnapshotBehind) => {
+                let received_bytes = 0;
+                return acknowledge_unneeded(cx, from, &meta, received_bytes);
+            }
             Err(refusal) => return cx.count_refusal(from, refusal),
         }
         if meta.length > cx.config.limits.snapshot_state_bytes_max {
@@ -333,27 +357,19 @@ impl Transfers {
         if snapshots.is_refusing_snapshots(cx.now) {
             return;
         }
-        let is_for_this_snapshot = |task: &SnapshotTask| match task {
-            SnapshotTask::Joining(_, SnapshotMeta { at, .. })
-            | SnapshotTask::Receiving(_, _, Snapshot { at, .. })
-            | SnapshotTask::Restoring(_, _, Snapshot { at, .. })
-            | SnapshotTask::Installing(_, _, Snapshot { at, .. }) => *at == meta.at,
-            SnapshotTask::Building(..)
-            | SnapshotTask::Saving(_)
-            | SnapshotTask::Repairing(_)
-            | SnapshotTask::Freeing
-            | SnapshotTask::Recording => false,
-        };
-        if snapshots.task.as_ref().is_some_and(is_for_this_snapshot) {
+        let has_arrived_completely =
+            snapshots.task.as_ref().and_then(received_snapshot_position) == Some(meta.at);
+        if has_arrived_completely {
             return acknowledge(cx, from, &meta, meta.length);
         }
         let is_same_state = |incoming: &mut IncomingTransfer| incoming.meta.is_same_state(&meta);
         let mut incoming = self.incoming.take_if(is_same_state).unwrap_or_else(|| IncomingTransfer {
             from,
             meta: meta.clone(),
-            state: Received::default(),
+            state: ReceivedPrefix::default(),
             early_chunks: SortedMap::new(),
         });
+        // Any transfer that is still in `self.incoming` is for another snapshot.
         self.discard_incoming(cx);
         // A new leader may continue the transfer of the previous one: equal states have equal bytes.
         incoming.from = from;
@@ -368,14 +384,14 @@ impl Transfers {
         self.incoming.as_ref().map_or(0, |incoming| incoming.state.length)
     }
 
-    /// Takes the sender, the metadata and the chunks of a complete snapshot, unless another snapshot is in progress. Drops the
-    /// chunks of a snapshot that is not needed any more.
+    /// Takes the incoming transfer if it is complete, unless another snapshot is in progress. Drops a transfer whose snapshot is
+    /// not needed any more.
     pub(in crate::node) fn take_complete(
         &mut self,
         cx: &mut Context,
         join_state: &JoinState,
         snapshots: &Snapshots,
-    ) -> Option<(NodeId, SnapshotMeta, Vec<Bytes>)> {
+    ) -> Option<CompleteTransfer> {
         let IncomingTransfer { from, meta, state, .. } = self.incoming.as_ref()?;
         if state.length < meta.length {
             let is_committed_beyond_snapshot =
@@ -403,7 +419,7 @@ impl Transfers {
             return None;
         }
         let incoming = self.incoming.take()?;
-        Some((from, meta, incoming.state.into_chunks()))
+        Some(CompleteTransfer { from, meta, chunks: incoming.state.into_chunks() })
     }
 }
 
@@ -417,17 +433,19 @@ impl Part for Transfers {
         self.outgoing.values().map(next_probe_at).min()
     }
 
-    /// Sends a probe to each silent follower, or gives its transfer up after too many.
+    /// Sends a probe to each silent follower, or fails its transfer after [`PROBES_MAX`] probes.
     fn handle_timeout(&mut self, cx: &mut Context) {
         let now = cx.now;
-        let timeout_at = cx.now + probe_timeout(cx);
+        let next_timeout_at = now + probe_timeout(cx);
         for (node, outgoing) in &mut self.outgoing {
             if outgoing.reconnect_probe_at.is_some_and(|due_at| due_at <= now) {
                 outgoing.reconnect_probe_at = None;
                 outgoing.send_probe(cx, *node);
             }
         }
-        let timed_out_nodes: Vec<NodeId> = (self.outgoing.iter())
+        let timed_out_nodes: Vec<NodeId> = self
+            .outgoing
+            .iter()
             .filter(|(_, outgoing)| outgoing.timeout_at <= now)
             .map(|(node, _)| *node)
             .collect();
@@ -438,7 +456,7 @@ impl Part for Transfers {
                 continue;
             }
             outgoing.retries += 1;
-            outgoing.timeout_at = timeout_at;
+            outgoing.timeout_at = next_timeout_at;
             outgoing.send_probe(cx, node);
         }
     }
@@ -469,6 +487,21 @@ impl Part for Transfers {
     }
 }
 
+/// Returns the position of the leader's snapshot that `task` works on, or `None` if the task is about another snapshot.
+fn received_snapshot_position(task: &SnapshotTask) -> Option<Position> {
+    match task {
+        SnapshotTask::Joining(_, meta) => Some(meta.at),
+        SnapshotTask::Receiving(_, _, snapshot)
+        | SnapshotTask::Restoring(_, _, snapshot)
+        | SnapshotTask::Installing(_, _, snapshot) => Some(snapshot.at),
+        SnapshotTask::Building(..)
+        | SnapshotTask::Saving(_)
+        | SnapshotTask::Repairing(_)
+        | SnapshotTask::Freeing
+        | SnapshotTask::Recording => None,
+    }
+}
+
 fn probe_timeout(cx: &Context) -> Duration {
     cx.election_timeout_max() * PROBE_AFTER_ELECTION_TIMEOUTS
 }
@@ -480,18 +513,21 @@ fn discard_outgoing(cx: &mut Context, outgoing: OutgoingTransfer) {
     }
 }
 
-/// Returns the index and the length of the snapshot in a message, if this node needs it but it is above the limit.
-pub(in crate::node) fn oversized_snapshot(
+/// Returns the metadata of the snapshot in a message, if this node needs that snapshot but it exceeds the size limit.
+pub(in crate::node) fn oversized_snapshot<'a>(
     cx: &Context,
     join_state: &JoinState,
     snapshots: &Snapshots,
     from: NodeId,
-    message: &SnapshotMessage,
-) -> Option<(LogIndex, u64)> {
+    message: &'a SnapshotMessage,
+) -> Option<&'a SnapshotMeta> {
     let SnapshotMessage::Part { parcel: meta, .. } = message else { return None };
     let is_oversized = meta.length > cx.config.limits.snapshot_state_bytes_max;
-    (is_oversized && admit_snapshot(cx, join_state, snapshots, from, meta).is_ok())
-        .then_some((meta.at.index, meta.length))
+    if is_oversized && admit_snapshot(cx, join_state, snapshots, from, meta).is_ok() {
+        Some(meta)
+    } else {
+        None
+    }
 }
 
 /// Checks that a snapshot can be accepted: by consensus, or by a node that is joining the cluster.
@@ -510,7 +546,8 @@ fn admit_snapshot(
         };
     }
     let is_joining = matches!(cx.formation.standing(), FormationState::Joining { .. });
-    if !is_joining || !join_state.is_snapshot_source(from, at.index) || snapshots.first_state.is_some() {
+    let has_first_snapshot = snapshots.first_state.is_some();
+    if !is_joining || !join_state.is_snapshot_source(from, at.index) || has_first_snapshot {
         return Err(Refusal::NotFromLeader);
     }
     raft::admit_first_snapshot(cx.config.id, *term, *at, membership)

@@ -24,14 +24,14 @@ use crate::base::time::Instant;
 use crate::cluster_state::session::{ClusterTime, time_in};
 use crate::node::context::{Context, LeadershipStart};
 use crate::node::parts::Part;
-use crate::raft::{Content, Persist, Raft, Role, SoftState};
+use crate::raft::{Content, Entry, Persist, Role, SoftState};
 
-/// What this node knows of cluster time.
+/// Measures on the local clock how far cluster time has advanced since the last timestamped entry.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct TimeKeeper {
-    /// Time when this node got the last entry with a time.
+    /// Local time at which the last timestamped entry, or snapshot, entered the log.
     last_timestamp_at: Instant,
-    /// Time when there last was a leader.
+    /// Local time at which this node last heard from a leader, or stopped being the leader.
     leader_seen_at: Instant,
 }
 
@@ -40,38 +40,48 @@ impl TimeKeeper {
         TimeKeeper { last_timestamp_at: now, leader_seen_at: now }
     }
 
-    /// Returns for how long there has been a leader since the last entry with a time.
-    fn led_time_since_timestamp(&self) -> Duration {
+    /// Returns how far cluster time has advanced since the last timestamped entry. It advances only while there is a leader.
+    fn elapsed_since_timestamp(&self) -> Duration {
         self.leader_seen_at.saturating_since(self.last_timestamp_at)
     }
 
     /// Returns the current cluster time as far as this node knows it, for queries.
     pub(in crate::node) fn estimate_cluster_time(&self, cx: &Context) -> ClusterTime {
-        if cx.leadership_start.is_some() {
+        let is_leader = cx.leadership_start.is_some();
+        if is_leader {
             return cx.cluster_time();
         }
-        let last_unapplied_command =
-            if cx.applied < cx.last_index() { cx.raft.as_ref().and_then(Raft::last_command) } else { None };
-        let logged_time = last_unapplied_command.and_then(|entry| time_in(&entry)).unwrap_or_default();
-        cx.cluster_time().max(logged_time).after(self.led_time_since_timestamp())
+        // On a follower, `cluster_time` is the timestamp of the last applied entry.
+        let mut timestamp = cx.cluster_time();
+        let has_unapplied_entries = cx.applied < cx.last_index();
+        if has_unapplied_entries && let Some(logged_timestamp) = last_logged_timestamp(cx) {
+            timestamp = timestamp.max(logged_timestamp);
+        }
+        timestamp.after(self.elapsed_since_timestamp())
     }
 
-    /// Records that entries or a snapshot came into the log.
+    /// Restarts the measurement if a timestamped entry or a snapshot enters the log.
     pub(in crate::node) fn on_persist(&mut self, cx: &Context, persist: &Persist) {
-        // A new leader begins its term with an empty entry, which has no time.
-        let has_time =
-            |content: &Content| matches!(content, Content::Command(command) if !command.is_empty());
-        if persist.snapshot.is_some() || persist.entries.iter().rev().any(|entry| has_time(&entry.content)) {
+        // A new leader begins its term with an empty entry, which has no timestamp.
+        let has_timestamp =
+            |entry: &Entry| matches!(&entry.content, Content::Command(command) if !command.is_empty());
+        if persist.snapshot.is_some() || persist.entries.iter().rev().any(has_timestamp) {
             self.last_timestamp_at = cx.now;
         }
     }
 
-    /// Records a message of another node. It may be the leader.
+    /// Records that the leader is alive, if a Raft message comes from it.
     pub(in crate::node) fn record_message(&mut self, cx: &Context, from: NodeId) {
         if cx.leader() == Some(from) {
             self.leader_seen_at = cx.now;
         }
     }
+}
+
+/// Returns the timestamp of the last command in the log, committed or not.
+fn last_logged_timestamp(cx: &Context) -> Option<ClusterTime> {
+    let last_command = cx.raft.as_ref()?.last_command()?;
+    time_in(&last_command)
 }
 
 impl Part for TimeKeeper {
@@ -81,7 +91,7 @@ impl Part for TimeKeeper {
 
     fn handle_timeout(&mut self, _: &mut Context) {}
 
-    /// Begins or ends this node's leadership.
+    /// Sets the cluster time from which a new leader continues, or clears it if this node does not lead.
     fn handle_soft_state_change(&mut self, cx: &mut Context, soft_state: SoftState) {
         let was_leader = cx.leadership_start.is_some();
         cx.leadership_start = None;
@@ -89,12 +99,12 @@ impl Part for TimeKeeper {
             self.leader_seen_at = cx.now;
         }
         if soft_state.role == Role::Leader {
-            let last_command = cx.raft.as_ref().and_then(Raft::last_command);
-            let logged_time = last_command
-                .and_then(|entry| time_in(&entry))
-                .map(|time| time.after(self.led_time_since_timestamp()));
-            let time = cx.cluster_state.time().max(logged_time.unwrap_or_default());
-            cx.leadership_start = Some(LeadershipStart { at: cx.now, cluster_time: time });
+            // The timestamp of the last applied entry is a lower bound.
+            let mut cluster_time = cx.cluster_state.time();
+            if let Some(logged_timestamp) = last_logged_timestamp(cx) {
+                cluster_time = cluster_time.max(logged_timestamp.after(self.elapsed_since_timestamp()));
+            }
+            cx.leadership_start = Some(LeadershipStart { at: cx.now, cluster_time });
         }
     }
 }
@@ -108,7 +118,7 @@ mod tests {
     use crate::cluster_state::session::{Proposal, command_in};
     use crate::node::Node;
     use crate::node::tests::{formed, hear, propose, settle, start};
-    use crate::raft::{BIRTH, Body, Entry, Position, Verdict};
+    use crate::raft::{BIRTH, Body, Position, Raft, Verdict};
 
     fn at(seconds: u64) -> Instant {
         Instant::ORIGIN + Duration::from_secs(seconds)

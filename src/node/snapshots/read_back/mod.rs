@@ -16,33 +16,39 @@ pub(in crate::node) struct VerifiableCopy {
     pub(in crate::node) verifier: Option<Decoder>,
 }
 
-/// Encodes a state. Returns the reason if that panics, as serde does for some attributes.
-pub(in crate::node) fn encode<T>(encode: impl FnOnce() -> T) -> Result<T, RestoreError> {
-    catch_panic(encode).map_err(|panic| RestoreError(format!("encoding the state panicked: {panic}")))
+/// Runs `encode_state`, and turns a panic into an error. Serde panics for some combinations of attributes.
+pub(in crate::node) fn encode<T>(encode_state: impl FnOnce() -> T) -> Result<T, RestoreError> {
+    catch_panic(encode_state).map_err(|panic| RestoreError(format!("encoding the state panicked: {panic}")))
 }
 
-/// Checks that the state of the state machine can be decoded again.
+/// Checks that `encoded_state` can be decoded as `version` of the state machine. Without a verifier, every state passes.
 pub(in crate::node) fn verify(
     verifier: Option<Decoder>,
     version: u16,
-    state: &[u8],
+    encoded_state: &[u8],
 ) -> Result<Verified, RestoreError> {
     let Some(verifier) = verifier else { return Ok(Verified::default()) };
-    let decoded = catch_panic(|| verifier.decode(version, state).map(|decoded| Verified::of(&decoded)));
-    decoded.map_err(|panic| RestoreError(format!("decoding the state panicked: {panic}")))?
+    let decode = || verifier.decode(version, encoded_state).map(|decoded| Verified::of(&decoded));
+    match catch_panic(decode) {
+        Ok(decode_result) => decode_result,
+        Err(panic) => Err(RestoreError(format!("decoding the state panicked: {panic}"))),
+    }
 }
 
-/// Returns the work that encodes a snapshot of a copy of the state, and reads it back.
+/// Returns a job that encodes a snapshot of `cluster_state` and `frozen_copy`, and verifies it.
+///
+/// If the state machine could not be copied, the job returns that error.
 pub(in crate::node) fn verified_snapshot_job(
     cluster_state: &ClusterState,
     frozen_copy: Result<VerifiableCopy, RestoreError>,
 ) -> impl FnOnce() -> Result<Bytes, RestoreError> + Send + 'static + use<> {
-    let snapshot = cluster_state.deferred_snapshot();
+    let build_snapshot = cluster_state.deferred_snapshot();
     let version = cluster_state.version();
     move || {
         let VerifiableCopy { state, verifier } = frozen_copy?;
-        let snapshot = encode(|| snapshot(state))?;
-        verify(verifier, version, ClusterState::machine_state_in(&snapshot)?)?;
+        let snapshot = encode(|| build_snapshot(state))?;
+        let encoded_state = ClusterState::machine_state_in(&snapshot)?;
+        verify(verifier, version, encoded_state)?;
         Ok(snapshot)
     }
 }

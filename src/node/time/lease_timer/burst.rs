@@ -1,10 +1,10 @@
-//! The number of timer entries that a leader appends together.
+//! Sizes a *burst*: the timer entries that a leader appends together.
 //!
-//! Each entry makes at most one call, and the state machine does not say how many calls are due. So the number doubles for as long
-//! as a burst leaves timers that were already due at its time. A surplus entry has no effect.
+//! Each entry fires at most one timer, and the state machine does not say how many are due. So the size doubles for as long as
+//! a burst leaves timers that were already due at its timestamp. A surplus entry has no effect.
 //!
-//! Commands wait behind a burst. So it is no longer than the pace of the previous one allows, nor than a database
-//! has space for.
+//! Commands wait behind a burst. So its size is limited by how fast the previous burst was applied, and by the free space of the
+//! database.
 
 use core::time::Duration;
 
@@ -22,27 +22,35 @@ const ENTRIES_MAX: u32 = 128;
 /// Time that applying a burst should take at most.
 const DURATION_MAX: Duration = Duration::from_millis(20);
 
-/// Consecutive timer entries with the same time.
+/// Consecutive timer entries with the same timestamp.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Burst {
     /// Index of the first entry.
     first_index: LogIndex,
     pub(super) entry_count: u32,
+    /// The timestamp of the entries.
     pub(super) time: ClusterTime,
-    /// Time from which it could be applied.
+    /// Local time at which the first entry was committed and durable, so that it could be applied. `None` until then.
     applicable_since: Option<Instant>,
 }
 
 impl Burst {
-    /// Plans the next burst. The node has applied the `previous_burst` one, if any, and found a timer due at `due_since`.
+    /// Plans the next burst, for a timer that the leader found due at `due_since`.
+    ///
+    /// `previous_burst` is `Some` if the last burst was too short to fire all timers that were due at its timestamp.
     pub(super) fn plan(
         previous_burst: Option<Burst>,
         cx: &Context,
         throttle: &Throttle,
         due_since: Instant,
     ) -> Burst {
-        let wanted_count =
-            previous_burst.map_or(1, |previous_burst| previous_burst.next_entry_count(due_since));
+        // The leader looks for due timers as soon as it has applied a burst.
+        let previous_ended_at = due_since;
+        let wanted_count = match previous_burst {
+            Some(previous_burst) => previous_burst.next_entry_count(previous_ended_at),
+            None => 1,
+        };
+        // The first entry is always appended, and each further one only if the database has space for it.
         let mut entry_count = 1;
         while entry_count < wanted_count && throttle.has_space_after_timers(cx, entry_count) {
             entry_count += 1;
@@ -57,22 +65,28 @@ impl Burst {
 
     /// Starts the measurement once the first entry is committed and durable, so that it excludes the network and the disk.
     pub(super) fn start_timing_if_applicable(&mut self, cx: &Context) {
-        if cx.indexes().is_some_and(|indexes| indexes.commit.min(indexes.persisted) >= self.first_index) {
-            self.applicable_since.get_or_insert(cx.now);
+        let Some(indexes) = cx.indexes() else { return };
+        let is_applicable = indexes.commit >= self.first_index && indexes.persisted >= self.first_index;
+        if is_applicable && self.applicable_since.is_none() {
+            self.applicable_since = Some(cx.now);
         }
     }
 
     /// Returns the number of entries that the node has yet to apply.
     pub(super) fn unapplied_count(&self, cx: &Context) -> u32 {
-        let applied_count = cx.applied.next().value().saturating_sub(self.first_index.value());
+        let first_unapplied_index = cx.applied.next();
+        let applied_count = first_unapplied_index.value().saturating_sub(self.first_index.value());
         self.entry_count.saturating_sub(saturating_u32(applied_count))
     }
 
     /// Returns the number of entries for the next burst: at most twice as many, and no more than fit into [`DURATION_MAX`].
     fn next_entry_count(&self, ended_at: Instant) -> u32 {
-        let elapsed =
-            self.applicable_since.map_or(Duration::MAX, |began_at| ended_at.saturating_since(began_at));
-        let affordable_count = (DURATION_MAX * self.entry_count).as_nanos() / elapsed.as_nanos().max(1);
-        saturating_u32(affordable_count).clamp(1, ENTRIES_MAX.min(2 * self.entry_count))
+        // Without a measurement, the next burst is as short as possible.
+        let Some(began_at) = self.applicable_since else { return 1 };
+        let elapsed_nanos = ended_at.saturating_since(began_at).as_nanos().max(1);
+        // This is `DURATION_MAX` divided by the time that one entry has taken.
+        let affordable_count = (DURATION_MAX * self.entry_count).as_nanos() / elapsed_nanos;
+        let count_max = ENTRIES_MAX.min(2 * self.entry_count);
+        saturating_u32(affordable_count).clamp(1, count_max)
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! Sessions are leases (see [`crate::session`]) that expire when an entry with a later time is applied. An idle cluster
 //! has no such entry, so the leader appends one when the next session is due to expire. It does the same at the
-//! [deadline](crate::StateMachine::next_deadline) of the state machine, which is called only at such an entry.
+//! [deadline](crate::StateMachine::next_deadline) of the state machine, whose timers fire only when a *timer entry* is applied.
 //!
-//! A timer can run for longer than its period, and must not keep commands out. So one such entry, or one [burst] of them, is in
-//! the log at a time. Timers wait behind the commands that the [throttle](crate::node::requests::throttle) held when they
+//! A timer can run for longer than its period, and must not starve commands. So only one timer entry, or one [burst] of them, is
+//! unapplied at a time. Timers wait behind the commands that the [throttle](crate::node::requests::throttle) held when they
 //! became due.
 //!
 //! The time since the last entry exists only in memory, so a restart of all nodes loses it. The leader therefore also appends the
@@ -33,17 +33,18 @@ use crate::raft::SoftState;
 
 /// Resolution of cluster time. Two entries of the same time end the same sessions.
 const CLUSTER_TIME_RESOLUTION: Duration = Duration::from_millis(1);
-/// Most cluster time that a crash of all nodes loses while a deadline is pending.
+/// Interval at which the leader logs the time while a deadline is pending. A crash of all nodes loses at most this much of it.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The entries that this leader appends to end sessions and to fire timers.
+/// Schedules the entries that this leader appends to expire sessions and to fire timers.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct LeaseTimer {
-    /// Index that must be applied before the next entry, because it may move the deadlines. A leader loses no entry in its term.
+    /// Index that must be applied before the next entry is appended, because the entries up to it may move the deadlines. A
+    /// leader never truncates its log, so it reaches this index.
     awaited_index: LogIndex,
     /// Earliest time of the next entry.
     next_append_at: Instant,
-    /// Time since which a timer that is due waits for its turn.
+    /// Time since which a due timer waits for the throttle to admit its entry. `None` if no timer waits.
     due_since: Option<Instant>,
     /// The last burst of timer entries in this term. `None` once no timer is left that was due at the time of that burst.
     burst: Option<Burst>,
@@ -53,33 +54,42 @@ pub(in crate::node) struct LeaseTimer {
     must_announce_time: bool,
 }
 
-/// Returns the deadline of the state machine, if the cluster has timers.
+/// Returns when the next timer of the state machine is due, if the cluster's feature level allows timers.
 fn timer_deadline(cx: &Context) -> Option<ClusterTime> {
     if cx.metadata().feature_level() >= TIMERS { cx.state_machine_deadline } else { None }
 }
 
-/// Returns the time at which the log is to record the time again, if a deadline is pending.
+/// Returns when the leader has to log the time again, or `None` if no session, timer or join token depends on it.
 fn next_checkpoint_time(cx: &Context) -> Option<ClusterTime> {
     let cluster_state = &cx.cluster_state;
-    let has_token =
-        || cluster_state.enrollment().valid_token_expiries(cluster_state.time().elapsed()).next().is_some();
-    let has_deadline = cluster_state.next_expiry().is_some() || timer_deadline(cx).is_some() || has_token();
+    let has_session = cluster_state.next_expiry().is_some();
+    let has_deadline = has_session || timer_deadline(cx).is_some() || has_valid_join_token(cx);
     has_deadline.then(|| cluster_state.time().after(CHECKPOINT_INTERVAL))
 }
 
+fn has_valid_join_token(cx: &Context) -> bool {
+    let applied_time = cx.cluster_state.time().elapsed();
+    cx.cluster_state.enrollment().valid_token_expiries(applied_time).next().is_some()
+}
+
 fn is_timer_due(cx: &Context) -> bool {
-    timer_deadline(cx).is_some_and(|timer_deadline| timer_deadline <= cx.cluster_time())
+    timer_deadline(cx).is_some_and(|due_time| due_time <= cx.cluster_time())
 }
 
 impl LeaseTimer {
     pub(in crate::node) fn start(rules: &Rules) -> LeaseTimer {
-        LeaseTimer { may_query_time: rules.name() != Some(KeyValue::NAME), ..LeaseTimer::default() }
+        let is_key_value_store = rules.name() == Some(KeyValue::NAME);
+        LeaseTimer { may_query_time: !is_key_value_store, ..LeaseTimer::default() }
     }
 
-    /// Appends the time soon, because a follower may have restarted, or may count the time without a leader.
+    /// Makes a leader append the time soon, because a follower's estimate of it may be off after a restart or an election.
     pub(in crate::node) fn announce_time_soon(&mut self, cx: &Context) {
-        self.must_announce_time =
-            self.may_query_time && cx.is_leader() && cx.metadata().feature_level() >= SHARED_TIME;
+        self.must_announce_time = cx.is_leader() && self.queries_see_time(cx);
+    }
+
+    /// Returns whether queries, which followers also serve, may depend on the cluster time.
+    fn queries_see_time(&self, cx: &Context) -> bool {
+        self.may_query_time && cx.metadata().feature_level() >= SHARED_TIME
     }
 
     /// Returns whether the entries that this leader has appended for the time are on its disk.
@@ -87,17 +97,18 @@ impl LeaseTimer {
         !cx.is_leader() || cx.indexes().is_none_or(|indexes| indexes.persisted >= self.awaited_index)
     }
 
-    /// Returns the number of timer entries that this leader has appended, and that may still make a call.
+    /// Returns the number of unapplied timer entries that may still fire a timer.
     pub(in crate::node) fn timers_in_flight(&self, cx: &Context) -> u32 {
         self.burst.map_or(0, |burst| burst.unapplied_count(cx))
     }
 
-    /// Appends the entries of the timers that are due, when it is their turn.
+    /// Appends a burst of timer entries, if a timer is due and the throttle admits it.
     pub(in crate::node) fn fire_due_timers(&mut self, cx: &mut Context, throttle: &Throttle) {
-        // A later command may set a deadline in the past, which does not mean that the burst was too short.
-        let is_finished =
-            |burst: Burst| timer_deadline(cx).is_none_or(|next_deadline| next_deadline > burst.time);
-        if self.burst.is_some_and(is_finished) {
+        // A burst is forgotten as soon as it has fired all of its timers. If a later command sets a deadline in the past, the
+        // next burst therefore does not grow.
+        if let Some(burst) = self.burst
+            && timer_deadline(cx).is_none_or(|next_deadline| next_deadline > burst.time)
+        {
             self.burst = None;
         }
         if let Some(burst) = &mut self.burst {
@@ -110,31 +121,33 @@ impl LeaseTimer {
         self.due_since = None;
         if is_timer_due(cx) {
             let burst = Burst::plan(self.burst, cx, throttle, due_since);
-            let previous_last_index = cx.last_index();
-            self.append(cx, ControlEntry::Timer.seal(burst.time), burst.entry_count);
-            let is_appended = cx.last_index() > previous_last_index;
+            let timer_entry = ControlEntry::Timer.seal(burst.time);
+            let is_appended = self.append(cx, timer_entry, burst.entry_count);
             self.burst = is_appended.then_some(burst);
         }
     }
 
     /// Appends one entry that has only the cluster time.
     fn append_time(&mut self, cx: &mut Context) {
-        self.append(cx, seal_time(cx.cluster_time()), 1);
+        let time_entry = seal_time(cx.cluster_time());
+        self.append(cx, time_entry, 1);
     }
 
-    /// Appends `count` copies of an entry.
-    fn append(&mut self, cx: &mut Context, entry: Bytes, count: u32) {
+    /// Appends `count` copies of an encoded (*sealed*) entry. Returns `false` if Raft has dropped them.
+    fn append(&mut self, cx: &mut Context, entry: Bytes, count: u32) -> bool {
         let previous_last_index = cx.last_index();
         let raft = cx.raft.as_mut().expect("only a leader appends");
         raft.append_internal_entries(cx.now, entry, to_usize(count));
         // Raft drops the entry while too much is uncommitted.
         let is_appended = cx.last_index() > previous_last_index;
         self.awaited_index = cx.last_index();
-        self.next_append_at =
-            cx.now + if is_appended { CLUSTER_TIME_RESOLUTION } else { cx.election_timeout_max() };
         if is_appended {
+            self.next_append_at = cx.now + CLUSTER_TIME_RESOLUTION;
             self.must_announce_time = false;
+        } else {
+            self.next_append_at = cx.now + cx.election_timeout_max();
         }
+        is_appended
     }
 }
 
@@ -145,14 +158,17 @@ impl Part for LeaseTimer {
         if cx.applied < self.awaited_index {
             return None;
         }
-        let timer_deadline = if self.due_since.is_none() { timer_deadline(cx) } else { None };
+        // A timer that already waits for the throttle needs no wakeup.
+        let timer_time = if self.due_since.is_none() { timer_deadline(cx) } else { None };
+        // The start of the leadership is in the past, so an announcement is due at once.
         let announcement_time = self.must_announce_time.then_some(leadership_start.cluster_time);
         let pending_times =
-            [cx.cluster_state.next_expiry(), timer_deadline, next_checkpoint_time(cx), announcement_time];
+            [cx.cluster_state.next_expiry(), timer_time, next_checkpoint_time(cx), announcement_time];
         let earliest_time = pending_times.into_iter().flatten().min()?;
         // Cluster time has advanced with the local clock since this leadership began.
-        let due_at = leadership_start.at
-            + earliest_time.elapsed().saturating_sub(leadership_start.cluster_time.elapsed());
+        let time_into_leadership =
+            earliest_time.elapsed().saturating_sub(leadership_start.cluster_time.elapsed());
+        let due_at = leadership_start.at + time_into_leadership;
         Some(self.next_append_at.max(due_at))
     }
 
@@ -164,16 +180,17 @@ impl Part for LeaseTimer {
         self.announce_time_soon(cx);
     }
 
+    /// Logs the time before a leader shuts down, if anything depends on it.
     fn handle_leave(&mut self, cx: &mut Context) {
-        let is_time_observed = self.may_query_time && cx.metadata().feature_level() >= SHARED_TIME;
-        if cx.is_leader() && (is_time_observed || next_checkpoint_time(cx).is_some()) {
+        if cx.is_leader() && (self.queries_see_time(cx) || next_checkpoint_time(cx).is_some()) {
             self.append_time(cx);
         }
     }
 
-    /// Appends an entry with the time if a session ends now, or lets a timer that is due wait for its turn.
+    /// Marks a due timer as waiting for the throttle. For any other deadline, appends an entry with the time.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if self.deadline(cx).is_none_or(|due_at| due_at > cx.now) {
+        let is_due = self.deadline(cx).is_some_and(|due_at| due_at <= cx.now);
+        if !is_due {
             return;
         }
         if self.due_since.is_none() && is_timer_due(cx) {

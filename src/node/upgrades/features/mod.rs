@@ -52,16 +52,28 @@ use crate::node::{Outdated, Rejection};
 use crate::partition::controller::Heartbeat;
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Command, FEATURE_LEVEL_FIRST, NodeState};
-use crate::raft::{self, SoftState};
+use crate::raft::SoftState;
 
 /// Minimum time after the bootstrap in which the leader tries to raise the feature level.
 const BOOTSTRAP_WINDOW_MIN: Duration = Duration::from_secs(10);
-/// The bootstrap window as a factor of the longest election timeout. It covers a few failed elections, and then the registrations.
+/// The bootstrap window in election timeouts. It covers a few failed elections, and then the registrations.
 const BOOTSTRAP_WINDOW_ELECTION_TIMEOUTS: u32 = 6;
-/// Factor of the longest election timeout for which a leader waits for the registrations of its members.
+/// Time for which a leader collects the registrations of its members, in election timeouts.
 const COLLECTION_ELECTION_TIMEOUTS: u32 = 2;
-/// Factor of the registration timeout after which a leader begins to wait again.
+/// Time from the start of a collection after which another one may start, as a multiple of the collection's timeout.
 const COLLECTION_RETRY_FACTOR: u32 = 3;
+/// Placement weight by which a heartbeat shows that its sender has no partitioning, so that no controller handles it.
+const WEIGHT_WITHOUT_PARTITIONING: u32 = 0;
+/// Lowest placement weight that the metadata accepts.
+const WEIGHT_MIN: u32 = 1;
+
+/// The result of an attempt to raise the feature level.
+#[derive(Clone, Copy, PartialEq)]
+enum RaiseOutcome {
+    Proposed,
+    /// A node does not support the level.
+    Unsupported,
+}
 
 /// Registration of the members of a cluster without partitioning, and a leader's attempts to raise the level.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -92,20 +104,24 @@ impl Registrations {
             return rejection;
         }
         let timeout = cx.election_timeout_max() * COLLECTION_ELECTION_TIMEOUTS;
-        let collection_time = self.collection_started_at.map(|began_at| cx.now.saturating_since(began_at));
-        if collection_time.is_none_or(|collection_time| collection_time > timeout * COLLECTION_RETRY_FACTOR) {
-            self.collection_started_at = Some(cx.now);
-            self.last_request_at = None;
-        } else if collection_time.is_some_and(|collection_time| collection_time > timeout) {
-            return rejection;
+        match self.collection_started_at.map(|started_at| cx.now.saturating_since(started_at)) {
+            // A collection is running.
+            Some(elapsed) if elapsed <= timeout => {}
+            // The last collection has timed out, and it is too early for another one.
+            Some(elapsed) if elapsed <= timeout * COLLECTION_RETRY_FACTOR => return rejection,
+            Some(_) | None => {
+                self.collection_started_at = Some(cx.now);
+                self.last_request_at = None;
+            }
         }
         let request_interval = cx.config.timing.heartbeat_interval;
-        if self
+        let is_request_due = self
             .last_request_at
-            .is_none_or(|requested_at| cx.now.saturating_since(requested_at) >= request_interval)
-        {
+            .is_none_or(|requested_at| cx.now.saturating_since(requested_at) >= request_interval);
+        if is_request_due {
             self.last_request_at = Some(cx.now);
             deregister_former_members(cx);
+            // The other members register when they apply this entry.
             self.append_registration(cx, own_registration(cx));
         }
         Rejection::Busy
@@ -120,17 +136,16 @@ impl Registrations {
         if !is_needed || cx.now < self.next_raise_for_leases_at {
             return;
         }
-        let delay = cx.election_timeout_max();
-        self.next_raise_for_leases_at = cx.now + delay;
-        match try_to_raise_level(cx, LEASE_READS) {
-            Err(rejection) if cx.now >= self.next_collection_at => {
-                let leadership_time =
-                    cx.leadership_start.map_or(delay, |start| cx.now.saturating_since(start.at));
-                // Waiting for as long as this leadership has lasted doubles the interval each time.
-                self.next_collection_at = cx.now + leadership_time.max(delay);
-                self.collect_registrations(cx, rejection);
-            }
-            Ok(_) | Err(_) => {}
+        let retry_delay = cx.election_timeout_max();
+        self.next_raise_for_leases_at = cx.now + retry_delay;
+        if let Err(rejection) = try_to_raise_level(cx, LEASE_READS)
+            && cx.now >= self.next_collection_at
+        {
+            let leadership_duration =
+                cx.leadership_start.map_or(Duration::ZERO, |start| cx.now.saturating_since(start.at));
+            // Waiting for as long as this leadership has lasted doubles the interval each time.
+            self.next_collection_at = cx.now + leadership_duration.max(retry_delay);
+            self.collect_registrations(cx, rejection);
         }
     }
 
@@ -138,8 +153,8 @@ impl Registrations {
     pub(in crate::node) fn on_registration(&mut self, cx: &mut Context, registration: &Registration) {
         let is_wanted = cx.config.partitioning.is_none() && self.collection_started_at.is_some();
         if is_wanted && !is_registered(cx, registration) {
-            // A weight of zero only marks the message as a registration without partitioning.
-            self.append_registration(cx, Registration { weight: 1, ..registration.clone() });
+            // The sender's `WEIGHT_WITHOUT_PARTITIONING` is only a marker, which the metadata would reject.
+            self.append_registration(cx, Registration { weight: WEIGHT_MIN, ..registration.clone() });
         }
     }
 
@@ -147,7 +162,9 @@ impl Registrations {
     /// so duplicates would multiply.
     fn append_registration(&mut self, cx: &mut Context, registration: Registration) {
         let node = registration.node;
-        if self.registration_indexes.get(&node).is_none_or(|index| *index <= cx.applied) {
+        let has_unapplied_registration =
+            self.registration_indexes.get(&node).is_some_and(|index| *index > cx.applied);
+        if !has_unapplied_registration {
             cx.propose_metadata(Command::RegisterNode(registration));
             self.registration_indexes.insert(node, cx.last_index());
         }
@@ -167,9 +184,8 @@ impl Part for Registrations {
         }
         let Some(level) = pending_initial_level(cx) else { return };
         let raise_result = try_to_raise_level(cx, level);
-        let timing = &cx.config.timing;
-        let is_proposed = raise_result == Ok(true);
-        let delay = if is_proposed { timing.election_timeout.end } else { timing.heartbeat_interval };
+        let is_proposed = raise_result == Ok(RaiseOutcome::Proposed);
+        let delay = if is_proposed { cx.election_timeout_max() } else { cx.config.timing.heartbeat_interval };
         self.next_initial_raise_at = cx.now + delay;
         if let Err(rejection) = raise_result {
             self.collect_registrations(cx, rejection);
@@ -180,8 +196,8 @@ impl Part for Registrations {
         *self = Registrations::default();
     }
 
-    fn handle_metadata_applied(&mut self, cx: &mut Context, ordered: &Ordered) {
-        if matches!(ordered.command, Command::RegisterNode(_)) {
+    fn handle_metadata_applied(&mut self, cx: &mut Context, applied_command: &Ordered) {
+        if matches!(applied_command.command, Command::RegisterNode(_)) {
             register_with_leader(cx);
         }
     }
@@ -193,17 +209,16 @@ fn pending_initial_level(cx: &Context) -> Option<u16> {
     if !cx.is_leader() || !is_within_bootstrap_window(cx) {
         return None;
     }
+    // A record's `features` is the highest feature level that its node supports.
     let registered_levels = cx.metadata().nodes().map(|(_, record)| record.features);
-    let level = registered_levels.fold(cx.supported_feature_level(), u16::min);
-    (cx.metadata().feature_level() < level).then_some(level)
+    let common_level = registered_levels.fold(cx.supported_feature_level(), u16::min);
+    (cx.metadata().feature_level() < common_level).then_some(common_level)
 }
 
 fn is_within_bootstrap_window(cx: &Context) -> bool {
-    cx.bootstrapped_at.is_some_and(|bootstrapped_at| {
-        cx.now
-            < bootstrapped_at
-                + BOOTSTRAP_WINDOW_MIN.max(cx.election_timeout_max() * BOOTSTRAP_WINDOW_ELECTION_TIMEOUTS)
-    })
+    let Some(bootstrapped_at) = cx.bootstrapped_at else { return false };
+    let window = BOOTSTRAP_WINDOW_MIN.max(cx.election_timeout_max() * BOOTSTRAP_WINDOW_ELECTION_TIMEOUTS);
+    cx.now < bootstrapped_at + window
 }
 
 /// Returns whether this initial member expects its cluster to set the number of virtual nodes of the hash ring. A client that
@@ -228,21 +243,21 @@ pub(in crate::node) fn holds_proposals_until(cx: &Context) -> Option<Instant> {
     (cx.now < until).then_some(until)
 }
 
-/// Checks that forwarded proposals may share a message.
+/// Returns whether forwarded proposals may share a message.
 pub(in crate::node) fn supports_batched_forwards(cx: &Context) -> bool {
     cx.metadata().feature_level() >= BATCHED_FORWARDS
 }
 
-/// Checks that all voters keep the promises that a leader's lease relies on.
+/// Returns whether all voters keep the promises that a leader's lease relies on.
 pub(in crate::node) fn voters_support_leases(cx: &Context) -> bool {
     cx.metadata().feature_level() >= LEASE_READS
 }
 
-/// Returns the error if the cluster's feature level is higher than this node understands.
-pub(in crate::node) fn outdated(cx: &Context) -> Option<Outdated> {
+/// Checks that this node supports the cluster's feature level.
+pub(in crate::node) fn check_level_supported(cx: &Context) -> Result<(), Outdated> {
     let level = cx.metadata().feature_level();
     let supported_level = cx.supported_feature_level();
-    (level > supported_level).then_some(Outdated { level, understood: supported_level })
+    if level > supported_level { Err(Outdated { level, understood: supported_level }) } else { Ok(()) }
 }
 
 /// Rejects a command that raises the feature level while a member has not registered: it may not understand the
@@ -252,39 +267,37 @@ pub(in crate::node) fn check_level_raise(cx: &Context, proposal: &Proposal) -> R
     let Command::SetFeatureLevel { to: target_level, .. } = &**command else { return Ok(()) };
     let Some(membership) = cx.membership() else { return Ok(()) };
     // Without partitioning, a node that was upgraded registers again only when it is asked to.
-    let may_be_outdated = cx.config.partitioning.is_none();
-    let is_unregistered = |node: &NodeId| {
-        cx.metadata().node(*node).is_none_or(|record| may_be_outdated && record.features < *target_level)
+    let may_have_stale_records = cx.config.partitioning.is_none();
+    let must_register = |node: &NodeId| match cx.metadata().node(*node) {
+        Some(record) => may_have_stale_records && record.features < *target_level,
+        None => true,
     };
-    let mut members = membership.members().chain(membership.learners().iter().copied());
-    match members.find(is_unregistered) {
+    match membership.members().find(must_register) {
         Some(node) => Err(Rejection::Unregistered(node)),
         None => Ok(()),
     }
 }
 
-/// Proposes a higher feature level if all nodes support it. Returns whether it was proposed, or an error if a member has
-/// not registered.
+/// Proposes a higher feature level if all nodes support it. Fails if a member has not registered.
 ///
 /// Only a new cluster reaches [`SIZED_RINGS`] in this way, so this also sets the size of its hash ring.
-fn try_to_raise_level(cx: &mut Context, target_level: u16) -> Result<bool, Rejection> {
+fn try_to_raise_level(cx: &mut Context, target_level: u16) -> Result<RaiseOutcome, Rejection> {
     let raise_command = Command::SetFeatureLevel { from: cx.metadata().feature_level(), to: target_level };
     check_level_raise(cx, &Proposal::Metadata(Box::new(raise_command.clone())))?;
-    let is_supported = all_support_level(cx, target_level);
-    if is_supported {
-        if let Some(virtual_nodes) = cx.virtual_nodes
-            && target_level >= SIZED_RINGS
-        {
-            let entry = ControlEntry::SizeRing(virtual_nodes).seal(cx.cluster_time());
-            cx.handle_raft(raft::Input::Note(entry));
-        }
-        cx.propose_metadata(raise_command);
+    if !all_support_level(cx, target_level) {
+        return Ok(RaiseOutcome::Unsupported);
     }
-    Ok(is_supported)
+    if let Some(virtual_nodes) = cx.virtual_nodes
+        && target_level >= SIZED_RINGS
+    {
+        cx.propose_control_entry(ControlEntry::SizeRing(virtual_nodes));
+    }
+    cx.propose_metadata(raise_command);
+    Ok(RaiseOutcome::Proposed)
 }
 
-/// Checks that all registered nodes understand this level, and that all listed nodes have registered. Otherwise the
-/// metadata would reject the command.
+/// Returns whether all nodes in the member directory have registered, and all registered nodes support `level`. Otherwise the
+/// metadata would reject a raise to it.
 fn all_support_level(cx: &Context, level: u16) -> bool {
     let metadata = cx.metadata();
     let mut listed_nodes = cx.cluster_state.directory().iter();
@@ -292,10 +305,9 @@ fn all_support_level(cx: &Context, level: u16) -> bool {
         && metadata.nodes().all(|(_, record)| record.features >= level)
 }
 
-/// Registers this node with the leader if it has no partitioning, because another node was registered. A weight of
-/// zero means that it can have no replicas.
+/// Sends the leader the registration of a node without partitioning, unless the metadata already has it.
 fn register_with_leader(cx: &mut Context) {
-    let registration = Registration { weight: 0, ..own_registration(cx) };
+    let registration = Registration { weight: WEIGHT_WITHOUT_PARTITIONING, ..own_registration(cx) };
     let Some(leader) = cx.leader() else { return };
     if leader == cx.config.id {
         return;
@@ -308,23 +320,26 @@ fn register_with_leader(cx: &mut Context) {
 
 fn own_registration(cx: &Context) -> Registration {
     let node = cx.config.id;
+    let current_epoch = cx.metadata().node(node).map(|record| record.epoch);
     Registration {
-        known: cx.metadata().node(node).map(|record| record.epoch),
+        known: current_epoch,
         features: cx.supported_feature_level(),
         ..Registration::new(node, cx.own_listing().token, cx.boot, cx.config.address.clone())
     }
 }
 
+/// Returns whether the metadata has a registration of this node with the same disk and the same feature level.
 fn is_registered(cx: &Context, registration: &Registration) -> bool {
-    let record = cx.metadata().node(registration.node);
-    record
-        .is_some_and(|record| record.token == registration.token && record.features == registration.features)
+    let Some(record) = cx.metadata().node(registration.node) else { return false };
+    record.token == registration.token && record.features == registration.features
 }
 
 /// Deregisters former members, so that their feature levels do not block an upgrade.
 fn deregister_former_members(cx: &mut Context) {
     let Some(membership) = cx.membership() else { return };
-    let former_members: Vec<(NodeId, _)> = (cx.metadata().nodes())
+    let former_members: Vec<_> = cx
+        .metadata()
+        .nodes()
         .filter(|(node, record)| !membership.contains(*node) && record.state == NodeState::Fenced)
         .map(|(node, record)| (node, record.epoch))
         .collect();

@@ -22,7 +22,7 @@ use crate::node::{Caller, Durable, Halt, Input, Message, Output, Rejection, Repl
 use crate::node::{Config, Node, Partitioning};
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST, Outcome};
-use crate::raft::{Body, Position, Role, Timing};
+use crate::raft::{self, Body, Position, Role, Timing};
 
 const RAISE: Command = Command::SetFeatureLevel { from: FEATURE_LEVEL_FIRST, to: FEATURE_LEVEL };
 

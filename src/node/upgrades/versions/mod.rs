@@ -4,6 +4,9 @@
 //!   node ──(introduction: name, versions)──► leader ──(all members support the next version)──► log
 //! ```
 //!
+//! [`Rules`] are the name of a binary's state machine and the range of versions that it supports. [`RulesInForce`] are the name
+//! and the single version that are active in a cluster, and [`OtherRules`] is the error for a mismatch.
+//!
 //! A node sends an introduction when a connection comes up, and when the leader requests one. The leader raises the
 //! version by one as soon as all members support the next version. That includes learners, because they also apply
 //! commands. A node whose binary lacks the active version halts before its state machine sees a command. Its data
@@ -36,24 +39,23 @@ use crate::node::context::Context;
 use crate::node::executor::calls;
 use crate::node::membership::other_cluster::is_between_members;
 use crate::node::parts::Part;
-use crate::node::protocol::message::Introduction;
-use crate::node::protocol::message::PeerMessage;
+use crate::node::protocol::message::{Introduction, PeerMessage};
 use crate::node::snapshots::read_back;
 use crate::node::{Event, StartError};
 use crate::raft::{self, BIRTH, Raft, Recovered, SoftState};
 
 /// Maximum number of nodes whose supported versions are remembered. Further nodes are ignored.
 const NODES_MAX: usize = 16_384;
-/// Time for which a message of a node with another state machine counts as a problem.
+/// Time for which the health report shows a mismatch after the last message from a node with another state machine.
 const PROBLEM_TTL: Duration = Duration::from_secs(10);
 /// Number of messages that are ignored from an initial member that has not introduced itself. Releases before 0.1.2 never do.
 const IGNORED_MESSAGES_MAX: u32 = 8;
-/// Factor of the longest election timeout for which the leader of a new cluster waits for the versions of its members.
+/// Time for which the leader of a new cluster waits for the versions of its members, in election timeouts.
 const VERSION_WAIT_ELECTION_TIMEOUTS: u32 = 4;
 /// Maximum number of versions that a new cluster activates in one step.
 const VERSIONS_PER_STEP_MAX: usize = 256;
 /// The version of the state machine with which each cluster begins.
-const FIRST_VERSION: u16 = 1;
+pub(in crate::node) const FIRST_VERSION: u16 = 1;
 
 /// The state machine versions that this node supports, and those that other nodes have reported.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -71,6 +73,7 @@ pub(in crate::node) struct BinaryVersions {
     last_appended_rules: Option<RulesInForce>,
 }
 
+/// What a peer has reported in its last introduction.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct PeerBinary {
     /// Boot number of the process.
@@ -88,7 +91,8 @@ struct PeerBinary {
 
 /// Checks that this binary can start from a data directory, before its state machine sees any of the data.
 ///
-/// The node replays all entries after the snapshot, each with the version that was active at its index.
+/// The node replays all entries after the snapshot, each with the version that was active at its index. An uncommitted entry
+/// activates a version only if `includes_uncommitted` is set, as in a forced recovery.
 pub(in crate::node) fn check_log_versions(
     rules: &Rules,
     recovered_log: &Recovered,
@@ -97,28 +101,26 @@ pub(in crate::node) fn check_log_versions(
     let mut active_rules = ClusterState::rules_in(&recovered_log.snapshot.state)?;
     // The first error about a version whose commands must be replayed. An error about the final version takes precedence.
     let mut replay_check = Ok(());
-    if recovered_log.snapshot.at != BIRTH {
+    let is_initial_snapshot = recovered_log.snapshot.at == BIRTH;
+    if !is_initial_snapshot {
         replay_check = rules.check_replay(active_rules.as_ref());
     }
     for entry in &recovered_log.entries {
         let Some(content) = entry.command() else { continue };
+        let takes_effect = includes_uncommitted || entry.at.index <= recovered_log.hard_state.commit;
         match ControlEntry::read(content) {
-            Some(ControlEntry::InForce(next_rules))
-                if includes_uncommitted || entry.at.index <= recovered_log.hard_state.commit =>
-            {
-                active_rules = Some(next_rules);
-            }
-            Some(_) => {}
+            Some(ControlEntry::InForce(next_rules)) if takes_effect => active_rules = Some(next_rules),
+            // The entry has a command for the state machine.
             None if replay_check.is_ok() && command_in(content).is_some() => {
                 replay_check = rules.check_replay(active_rules.as_ref())
             }
-            None => {}
+            Some(_) | None => {}
         }
     }
     if let Some(active_rules) = &active_rules {
         rules.check(active_rules)?;
     }
-    Ok(replay_check?)
+    replay_check.map_err(StartError::from)
 }
 
 /// Returns whether the cluster has applied no command, so that it need not begin with version 1.
@@ -126,10 +128,10 @@ fn is_new_cluster(cx: &Context) -> bool {
     cx.stats.applied == 0 && cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at == BIRTH)
 }
 
-/// Like [`is_new_cluster`], but an initial member also knows that its own snapshots have no command.
+/// Like [`is_new_cluster`], but stays true on an initial member that has built snapshots without applying a command.
 fn awaits_first_command(cx: &Context) -> bool {
-    is_new_cluster(cx)
-        || (cx.bootstrapped_at.is_some() && cx.stats.applied == 0 && cx.stats.snapshots_installed == 0)
+    let has_seen_whole_log = cx.bootstrapped_at.is_some() && cx.stats.snapshots_installed == 0;
+    is_new_cluster(cx) || (has_seen_whole_log && cx.stats.applied == 0)
 }
 
 /// Whether the binary of a joining node can run the cluster's state machine.
@@ -150,20 +152,20 @@ impl BinaryVersions {
         &mut self,
         machine: &dyn StateMachine,
     ) -> Result<(), StartError> {
-        let encoded = calls::freeze(machine).and_then(|copy| read_back::encode(|| copy.state.write()));
-        let state = encoded.map_err(|RestoreError(reason)| StartError::InitialState(reason))?;
-        self.initial_state_hash = Some(xxh3_64(&state));
+        let encode_result = calls::freeze(machine).and_then(|copy| read_back::encode(|| copy.state.write()));
+        let encoded_state = encode_result.map_err(|RestoreError(reason)| StartError::InitialState(reason))?;
+        self.initial_state_hash = Some(xxh3_64(&encoded_state));
         Ok(())
     }
 
     /// Returns the hash of the initial state while this node may bootstrap a cluster.
-    fn initial_state_hash(&self, cx: &Context) -> Option<u64> {
+    fn bootstrap_state_hash(&self, cx: &Context) -> Option<u64> {
         if cx.formation.is_bootstrapping() { self.initial_state_hash } else { None }
     }
 
     /// Tells a node which versions this binary supports, if its state machine has a name or it may bootstrap a cluster.
     pub(in crate::node) fn introduce_to(&self, cx: &mut Context, to: NodeId) {
-        if self.own.name().is_some() || self.initial_state_hash(cx).is_some() {
+        if self.own.name().is_some() || self.bootstrap_state_hash(cx).is_some() {
             self.send_introduction(cx, to);
         }
     }
@@ -182,7 +184,7 @@ impl BinaryVersions {
         Introduction {
             boot: cx.boot,
             rules: self.own.clone(),
-            initial_state: self.initial_state_hash(cx),
+            initial_state: self.bootstrap_state_hash(cx),
             wants_reply: false,
         }
     }
@@ -202,11 +204,11 @@ impl BinaryVersions {
             return;
         }
         if let Some(binary) = self.peer_binaries.get_mut(&from) {
-            // A node that was asked again may not have changed.
-            if binary.rules == rules
-                && initial_state_hash
-                    .is_none_or(|initial_state_hash| binary.initial_state_hash == Some(initial_state_hash))
-            {
+            // A node stops reporting the hash once it has bootstrapped, which is no change.
+            let has_other_hash =
+                initial_state_hash.is_some() && initial_state_hash != binary.initial_state_hash;
+            let is_unchanged = binary.rules == rules && !has_other_hash;
+            if is_unchanged {
                 binary.boot = boot;
                 binary.may_be_outdated = false;
                 return;
@@ -254,7 +256,7 @@ impl BinaryVersions {
             return false;
         }
         if let PeerMessage::Formation(formation::Message::Greeting { address, .. }) = message {
-            // The other node is to learn why it gets no answer.
+            // The peer must be reachable for this node's introduction, from which it learns why it gets no answer.
             cx.add_temporary_peer(from, address);
         }
         let binary = self.peer_binaries.get_mut(&from).expect("it was found above");
@@ -272,9 +274,10 @@ impl BinaryVersions {
         true
     }
 
-    /// Returns whether this initial member ignores a message of another one, because it does not know its initial state yet.
+    /// Returns whether to drop a message from a bootstrapping peer whose initial state is unknown. If so, counts the message and
+    /// requests the peer's introduction.
     fn must_drop_until_introduced(&mut self, cx: &mut Context, from: NodeId) -> bool {
-        if self.initial_state_hash(cx).is_none() || self.ignored_counts.len() >= NODES_MAX {
+        if self.bootstrap_state_hash(cx).is_none() || self.ignored_counts.len() >= NODES_MAX {
             return false;
         }
         let ignored_count = self.ignored_counts.entry(from).or_default();
@@ -294,7 +297,7 @@ impl BinaryVersions {
         if !is_comparable {
             return false;
         }
-        let Some(own_hash) = self.initial_state_hash(cx) else { return false };
+        let Some(own_hash) = self.bootstrap_state_hash(cx) else { return false };
         binary.initial_state_hash.is_some_and(|peer_hash| peer_hash != own_hash)
     }
 
@@ -304,7 +307,7 @@ impl BinaryVersions {
         }
     }
 
-    /// Returns the message for operators about a node with another state machine, if there is one.
+    /// Describes, for operators, a peer with another state machine or another initial state, if there is one.
     pub(in crate::node) fn mismatch_refusal(&self, cx: &Context) -> Option<Refusal> {
         let is_recent = |at: Instant| cx.now.saturating_since(at) <= PROBLEM_TTL;
         // A node without a cluster may be waiting for that peer, so the mismatch is a problem even without a recent message.
@@ -332,9 +335,10 @@ impl BinaryVersions {
             self.request_introduction(cx, node);
             return Compatibility::Unknown;
         };
-        let mut active_and_appended = cx.cluster_state.rules().into_iter().chain(&self.last_appended_rules);
+        // The joiner must support the active version, and any that is appended but not active yet.
+        let mut required_versions = cx.cluster_state.rules().into_iter().chain(&self.last_appended_rules);
         let check_result = if binary.rules.is_same_machine(&self.own) {
-            active_and_appended.try_for_each(|active_rules| binary.rules.check(active_rules))
+            required_versions.try_for_each(|required_rules| binary.rules.check(required_rules))
         } else {
             Err(OtherRules::between(&self.own, &binary.rules))
         };
@@ -357,21 +361,21 @@ impl BinaryVersions {
     /// Appends the next version. A new cluster gets all later ones that its members support, too, each with an entry of
     /// its own, so that the state machine is called for every step.
     fn append_versions(&mut self, cx: &mut Context, first_rules: RulesInForce) {
-        let next_ready_rules = |last_rules: &RulesInForce| match self.next_version_after(cx, Some(last_rules))
+        let mut activations = vec![first_rules];
+        while activations.len() < VERSIONS_PER_STEP_MAX
+            && awaits_first_command(cx)
+            && let NextVersion::Ready(next_rules) = self.next_version_after(cx, activations.last())
         {
-            NextVersion::Ready(next_rules) if awaits_first_command(cx) => Some(next_rules),
-            NextVersion::Ready(_) | NextVersion::Unsupported(_) | NextVersion::None => None,
-        };
-        let versions: Vec<_> =
-            core::iter::successors(Some(first_rules), next_ready_rules).take(VERSIONS_PER_STEP_MAX).collect();
-        for version in versions {
+            activations.push(next_rules);
+        }
+        for rules in activations {
             let previous_last_index = cx.last_index();
-            cx.propose_control_entry(ControlEntry::InForce(version.clone()));
+            cx.propose_control_entry(ControlEntry::InForce(rules.clone()));
             // Raft drops the entry while too much is uncommitted.
             if cx.last_index() == previous_last_index {
                 return;
             }
-            self.last_appended_rules = Some(version);
+            self.last_appended_rules = Some(rules);
             cx.access.last_activation_index = cx.last_index();
         }
     }
@@ -398,8 +402,7 @@ impl BinaryVersions {
 
     /// Returns the members for which this leader waits before it raises the version.
     pub(in crate::node) fn members_blocking_upgrade(&self, cx: &Context) -> Vec<NodeId> {
-        let has_version_to_activate = self.deadline(cx).is_some();
-        if !has_version_to_activate {
+        if !self.has_version_to_activate(cx) {
             return Vec::new();
         }
         match self.next_version(cx) {
@@ -408,14 +411,23 @@ impl BinaryVersions {
         }
     }
 
-    /// Checks that this leader may append commands. In a new cluster, it first activates the latest version that it can. A
-    /// binary without version 1 waits for that however long it takes.
-    pub(in crate::node) fn may_append_commands(&self, cx: &Context) -> bool {
-        self.own.versions().contains(&cx.cluster_state.version()) && !self.is_choosing_first_version(cx)
+    /// Returns whether this node leads, and its binary has a later version or a new name that the feature level lets it activate.
+    fn has_version_to_activate(&self, cx: &Context) -> bool {
+        cx.is_leader()
+            && cx.metadata().feature_level() >= MACHINE_VERSIONS
+            && self.own.is_ahead_of(cx.cluster_state.rules())
     }
 
-    fn is_choosing_first_version(&self, cx: &Context) -> bool {
-        if !awaits_first_command(cx) || *self.own.versions().end() == FIRST_VERSION {
+    /// Returns whether this leader may append commands. In a new cluster, it first activates the latest version that it can. A
+    /// binary without version 1 waits for that however long it takes.
+    pub(in crate::node) fn may_append_commands(&self, cx: &Context) -> bool {
+        self.own.versions().contains(&cx.cluster_state.version()) && !self.is_activating_initial_versions(cx)
+    }
+
+    /// Returns whether the leader of a new cluster still has versions to activate before the first command.
+    fn is_activating_initial_versions(&self, cx: &Context) -> bool {
+        let supports_only_first_version = *self.own.versions().end() == FIRST_VERSION;
+        if !awaits_first_command(cx) || supports_only_first_version {
             return false;
         }
         let last_rules = self.last_appended_rules.as_ref().or(cx.cluster_state.rules());
@@ -433,7 +445,9 @@ impl BinaryVersions {
     pub(in crate::node) fn check_snapshot(&self, snapshot: &raft::Snapshot) -> Result<(), OtherRules> {
         match ClusterState::rules_in(&snapshot.state) {
             Ok(Some(active_rules)) => self.own.check(&active_rules),
+            // The snapshot has commands from before any version was activated.
             Ok(None) if snapshot.at != BIRTH => self.own.check_replay(None),
+            // The initial snapshot has no commands, and restoring a malformed one reports the error.
             Ok(None) | Err(_) => Ok(()),
         }
     }
@@ -442,22 +456,25 @@ impl BinaryVersions {
 impl Part for BinaryVersions {
     /// Returns the time at which this leader looks for the next version.
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let has_next_version = cx.is_leader()
-            && cx.metadata().feature_level() >= MACHINE_VERSIONS
-            && self.own.is_ahead_of(cx.cluster_state.rules());
-        has_next_version.then_some(self.next_check_at)
+        self.has_version_to_activate(cx).then_some(self.next_check_at)
     }
 
-    /// Puts the next version into force if all members support it, or asks those of which it is not known.
+    /// Activates the next version if all members support it. Otherwise asks the members that are not known to support it.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if self.deadline(cx).is_none_or(|due_at| due_at > cx.now) {
+        let is_due = self.deadline(cx).is_some_and(|due_at| due_at <= cx.now);
+        if !is_due {
             return;
         }
-        let is_urgent = self.is_choosing_first_version(cx);
-        self.next_check_at =
-            cx.now + if is_urgent { cx.config.timing.heartbeat_interval } else { cx.election_timeout_max() };
-        // A node that is being added may not support the next version, so wait until the membership is settled.
-        if !cx.raft.as_ref().is_some_and(Raft::may_change) || !cx.has_applied_voting_decisions() {
+        let check_interval = if self.is_activating_initial_versions(cx) {
+            cx.config.timing.heartbeat_interval
+        } else {
+            cx.election_timeout_max()
+        };
+        self.next_check_at = cx.now + check_interval;
+        // A node that is being added may not support the next version.
+        let is_membership_settled =
+            cx.raft.as_ref().is_some_and(Raft::may_change) && cx.has_applied_voting_decisions();
+        if !is_membership_settled {
             return;
         }
         match self.next_version(cx) {
