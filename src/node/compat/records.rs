@@ -75,7 +75,7 @@ pub(super) fn encode_repair(message: RepairMessage) -> Message {
 pub(super) fn encode_replica_message(message: ReplicaMessage) -> Message {
     match message {
         ReplicaMessage::Replication(message) => message,
-        ReplicaMessage::OutOfRangeResponse(response) => Message::Fetched(vec![response.delivery()]),
+        ReplicaMessage::OutOfRangeResponse(response) => Message::Fetched(vec![response.to_delivery()]),
         ReplicaMessage::Probe(probe) => Message::Fetch(vec![(PROBE_PARTITION, probe_to_fetch(probe))]),
         ReplicaMessage::Echo(probe) => {
             let fetched =
