@@ -5,7 +5,7 @@
 
 use rivven_cluster::id::LogIndex;
 
-use super::{Rule, Verdict, Watched, broken};
+use super::{Rule, Verdict, WatchResponse, broken};
 
 /// Checks that no watch and no session continues across the last loss.
 #[derive(Default)]
@@ -27,8 +27,8 @@ impl AfterLoss {
     }
 
     /// Checks that a response to a watch does not continue from an index before the loss to one after it.
-    pub fn check_watch(&self, response: &Watched) -> Verdict {
-        let Watched { watch_id, after: resume_index, changes, .. } = response;
+    pub fn check_watch(&self, response: &WatchResponse) -> Verdict {
+        let WatchResponse { watch_id, after: resume_index, changes, .. } = response;
         if self.spans_loss(*resume_index, changes.until) {
             let description = format!(
                 "watch {watch_id} goes on from index {resume_index}, before a loss, to {}",
@@ -66,7 +66,7 @@ mod tests {
             let known = LogIndex::new(known);
             let at = LogIndex::new(at);
             let changes = Changes { changes: Vec::new(), until: at };
-            let watched = Watched { watch_id: 1, range: Range::all(), after: known, changes };
+            let watched = WatchResponse { watch_id: 1, range: Range::all(), after: known, changes };
             assert_eq!(checker.check_watch(&watched).is_ok(), checker.check_session(known, at).is_ok());
             checker.check_session(known, at).is_ok()
         };

@@ -25,7 +25,7 @@ impl Checkers {
         self.compaction.on_output(node, output);
         if let Output::Reply { id, reply } = output {
             self.count_check_if(Rule::Clients, matches!(reply, Reply::Rejected(_)));
-            let verdict = self.conservation.on_reply(node, *id);
+            let verdict = self.request_replies.on_reply(node, *id);
             // A release without access control sends an extra reply: to the input with which the driver announces a sender.
             if self.features.supports(node, ACCESS_CONTROL) {
                 self.record_check(Rule::Conservation, verdict);

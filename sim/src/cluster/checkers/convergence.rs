@@ -93,7 +93,7 @@ impl Checkers {
             return Ok(());
         }
         // After a forced recovery, the survivor must lead each partition of which it has a copy.
-        if let Some(id) = self.survivor.leaderless_partition() {
+        if let Some(id) = self.survivor_metadata.leaderless_partition() {
             return Err(format!("{id} has no leader, though the remaining node has a copy"));
         }
         match self.unsettled_partitions(shape, running_nodes) {
@@ -154,7 +154,7 @@ impl Checkers {
 
     /// Describes a request that one of these nodes has not answered.
     pub fn unanswered_request(&self, nodes: &BTreeSet<u64>) -> Option<String> {
-        self.conservation.describe_overdue_request(nodes, self.now)
+        self.request_replies.describe_overdue_request(nodes, self.now)
     }
 
     /// Counts the liveness check of a run that has converged, and the exemption if a joining node could not reach the cluster.

@@ -28,7 +28,7 @@ use super::Rule;
 use super::leases::{CommandEffect, Leases};
 use super::mutual_exclusion::{MutualExclusion, Tenure};
 use super::transactions::{Applied, Transactions};
-use super::watches::{Watched, Watches};
+use super::watches::{WatchResponse, Watches};
 use super::{Verdict, groups};
 use crate::cluster::app::formats::{
     SESSION_LIFETIME_SECONDS_MAX, decode_transaction, is_modelled_transaction,
@@ -48,7 +48,7 @@ pub enum Observation {
     /// A transaction was executed.
     Transacted(Transacted),
     /// A watch was answered.
-    Watched(Watched),
+    Watched(WatchResponse),
     /// A watch was rejected, because the changes after its position were compacted.
     Compacted {
         /// The watched keys.
@@ -247,7 +247,7 @@ impl Coordination {
             self.locks.on_transaction(index, &transaction);
             self.transactions.execute(applied, transaction);
         } else if let Ok(plain_command) = codec::decode(command) {
-            self.transactions.execute_plain(applied, plain_command);
+            self.transactions.execute_single_key_command(applied, plain_command);
         }
     }
 

@@ -115,7 +115,7 @@ pub use self::stored::Stored;
 pub use self::survivor::Survivor;
 pub use self::tally::{Count, Tally};
 pub use self::transactions::{Applied, Transactions};
-pub use self::watches::{Watched, Watches};
+pub use self::watches::{WatchResponse, Watches};
 pub use crate::cluster::checkers::linearizability::linearizable;
 pub use crate::kit::linearizability::{Undecided, linearizable_calls};
 pub use crate::kit::rule::{Rule, Verdict, Violation};
@@ -155,7 +155,7 @@ pub struct Checkers {
     /// The committed log and its memberships.
     committed: Committed,
     /// Checks that the term and the indexes of a node never go back.
-    monotone: Monotone,
+    monotonicity: Monotone,
     /// The commands that the state machines have applied, with their results.
     applied_commands: StateMachineSafety,
     /// Checks that a node sends a message only after the state behind it is durable.
@@ -163,7 +163,7 @@ pub struct Checkers {
     formation: Formation,
     features: Features,
     /// Checks the state that a node finds on a damaged disk.
-    stored: Stored,
+    stored_state: Stored,
     gossip: Gossip,
     metadata: MetadataRules,
     records: Records,
@@ -174,13 +174,13 @@ pub struct Checkers {
     /// The checkers' own replica of the cluster state, built from the committed log.
     replayed_log: CompleteCopies,
     /// Checks the metadata of the survivor after a forced recovery.
-    survivor: Survivor,
+    survivor_metadata: Survivor,
     /// Checks sessions, transactions, watches and locks. `None` without the coordination workload, and after checking has stopped.
     coordination: Option<Coordination>,
     /// The sequential model of the log. `None` if the workload is unknown, and in a run with thousands of partitions.
     model: Option<model::Model>,
     /// Checks the watches and sessions of clients after a forced recovery.
-    after_loss: AfterLoss,
+    clients_after_recovery: AfterLoss,
     /// Time of the last forced recovery or restore; `None` if there was none.
     forced_recovery_at: Option<Duration>,
     /// The IDs that joining nodes were given.
@@ -224,7 +224,7 @@ pub struct Checkers {
     service: Service,
     health: Health,
     /// Checks that each request gets exactly one reply.
-    conservation: Conservation,
+    request_replies: Conservation,
     /// Counts the checks and the exemptions.
     tally: Tally,
     /// Simulated time since the run began.
@@ -257,7 +257,7 @@ pub struct Checkers {
     /// Nodes that run on an empty store because their damaged one was quarantined.
     quarantined_nodes: BTreeSet<u64>,
     /// Nodes that a planned fault makes send forged messages.
-    forgers: BTreeSet<u64>,
+    forging_nodes: BTreeSet<u64>,
     /// Divergence that a node has reported in this step. It becomes a violation only after the commands of the step were
     /// checked, because a violation in one of those describes the cause better.
     pending_divergence: Option<String>,
@@ -337,7 +337,7 @@ impl Checkers {
 
     /// Records that a case is not checked.
     pub fn exempt(&mut self, exemption: Exemption) {
-        self.tally.exempt(exemption);
+        self.tally.count_exemption(exemption);
     }
 
     /// Returns what the rules have checked, and what they have not.

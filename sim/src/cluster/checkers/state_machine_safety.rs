@@ -13,7 +13,7 @@ use rivven_cluster::node::WriteBatch;
 use rivven_cluster::sorted_map::SortedMap;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::transactions::{is_answer_of_first_release, is_refused_for_feature_level};
+use super::transactions::{is_malformed_answer, is_refused_for_feature_level};
 use super::{Rule, Verdict, broken};
 use crate::cluster::app::history::Operation;
 use crate::cluster::app::{Application, Call, Executed, Ticket};
@@ -244,7 +244,7 @@ impl StateMachineSafety {
 /// release for the feature level.
 fn are_equivalent_rejections(one: &Executed, other: &Executed) -> bool {
     let is_old_and_new_rejection = |by_first_release: &Executed, by_later_release: &Executed| {
-        if !is_answer_of_first_release(&by_first_release.answer) {
+        if !is_malformed_answer(&by_first_release.answer) {
             return false;
         }
         let Ok(Err(refusal)) = decode_answer::<Transacted>(&by_later_release.answer) else { return false };

@@ -36,7 +36,7 @@ impl Tally {
     }
 
     /// Counts a case that is not checked in this run.
-    pub(super) fn exempt(&mut self, exemption: Exemption) {
+    pub(super) fn count_exemption(&mut self, exemption: Exemption) {
         self.exempted.entry(exemption).or_insert(Count { runs: 1, cases: 0 }).cases += 1;
     }
 
@@ -57,9 +57,9 @@ impl Tally {
     }
 
     /// Returns the rules that have checked a case in too few of these runs, each with the number of runs that it needs.
-    pub fn idle_rules(&self, runs: u64, world: WorldKind) -> Vec<(Rule, u64)> {
+    pub fn idle_rules(&self, run_count: u64, world: WorldKind) -> Vec<(Rule, u64)> {
         let required_runs =
-            Rule::ALL.iter().map(|rule| (*rule, runs * min_runs_per_thousand(*rule, world) / 1000));
+            Rule::ALL.iter().map(|rule| (*rule, run_count * min_runs_per_thousand(*rule, world) / 1000));
         required_runs.filter(|(rule, required_runs)| self.judged(*rule).runs < *required_runs).collect()
     }
 }

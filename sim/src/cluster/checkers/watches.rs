@@ -12,7 +12,7 @@ use super::{Rule, Verdict, broken};
 
 /// One answer to a client that watches keys.
 #[derive(Clone, Debug)]
-pub struct Watched {
+pub struct WatchResponse {
     /// Number of the watch, unique in the run.
     pub watch_id: u64,
     /// The keys.
@@ -33,7 +33,7 @@ fn matches_logged_change(delivered: &Change<Entry>, expected: &Change<Entry>) ->
 /// Remembers the changes that clients received of the keys that they watch.
 #[derive(Default)]
 pub struct Watches {
-    responses: Vec<Watched>,
+    responses: Vec<WatchResponse>,
     rejected_watches: Vec<RejectedWatch>,
 }
 
@@ -46,8 +46,8 @@ struct RejectedWatch {
 
 impl Watches {
     /// Records an answer.
-    pub fn record_response(&mut self, watched: Watched) {
-        self.responses.push(watched);
+    pub fn record_response(&mut self, response: WatchResponse) {
+        self.responses.push(response);
     }
 
     /// Records that a watch could not continue after an index, while the log ended at `until`.
@@ -56,7 +56,7 @@ impl Watches {
     }
 
     /// Checks that only watches were rejected whose own keys had changed. The log was read up to `last_read_index`.
-    pub fn check_rejections(&self, changes: &[Change<Entry>], last_read_index: LogIndex) -> Verdict {
+    pub fn check_rejections(&self, logged_changes: &[Change<Entry>], last_read_index: LogIndex) -> Verdict {
         // A store that remembers few key prefixes attributes changes to their neighbors, too.
         let is_prefix_limit_lowered = Knob::ChangeGroups.or(usize::MAX) < usize::MAX;
         if is_prefix_limit_lowered {
@@ -67,7 +67,7 @@ impl Watches {
                 *after < change.at && change.at <= *until && range.contains(&change.key)
             };
             let is_beyond_read_log = *until > last_read_index;
-            is_beyond_read_log || changes.iter().any(is_missed)
+            is_beyond_read_log || logged_changes.iter().any(is_missed)
         };
         match self.rejected_watches.iter().find(|watch| !is_rejection_justified(watch)) {
             None => Ok(()),
@@ -82,13 +82,13 @@ impl Watches {
 
     /// Returns the number of changes that clients received.
     pub fn delivered_count(&self) -> usize {
-        self.responses.iter().map(|watched| watched.changes.changes.len()).sum()
+        self.responses.iter().map(|response| response.changes.changes.len()).sum()
     }
 
     /// Compares all answers with the changes of the log, which was read up to `last_read_index`.
     pub fn check(&self, changes: &[Change<Entry>], last_read_index: LogIndex) -> Verdict {
         let mut watch_positions: SortedMap<u64, LogIndex> = SortedMap::new();
-        for Watched { watch_id, range, after, changes: received } in &self.responses {
+        for WatchResponse { watch_id, range, after, changes: received } in &self.responses {
             let previous_position = watch_positions.insert(*watch_id, received.until);
             if received.until < *after
                 || previous_position.is_some_and(|previous_position| previous_position != *after)
@@ -140,7 +140,7 @@ mod tests {
             let is_received =
                 |change: &&Change<Entry>| received.contains(&change.at.value()) && change.key != "b";
             let changes = log.iter().filter(is_received).cloned().collect();
-            checker.record_response(Watched {
+            checker.record_response(WatchResponse {
                 watch_id: 1,
                 range: Range::prefix("a"),
                 after: LogIndex::new(*after),

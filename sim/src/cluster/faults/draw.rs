@@ -10,7 +10,7 @@ use crate::kit::faults::bursts::{Plan, minority_size};
 use crate::kit::faults::{FaultKind, Window};
 
 /// Draws the faults of a run.
-pub fn plan(
+pub fn draw_plan(
     rng: Stream,
     world: WorldKind,
     shape: &Shape,
@@ -24,7 +24,7 @@ pub fn plan(
 }
 
 /// Draws the faults of a brief run from the tape of a stream, as long as it has bytes.
-pub(crate) fn of_tape(mut rng: Stream, shape: &Shape) -> Vec<Window> {
+pub(crate) fn draw_plan_from_tape(mut rng: Stream, shape: &Shape) -> Vec<Window> {
     let mut plan = Plan::new(WorldKind::Pure, shape.nodes, shape.initial_members(), shape.faults_until);
     let kinds = plan.kinds(|kind| kind.fits(WorldKind::Pure, shape));
     let mut now_ms = 200;

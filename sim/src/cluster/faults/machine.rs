@@ -12,15 +12,15 @@ use crate::kit::faults::{Fault, FaultKind, Window};
 use crate::kit::runtime::choice::pick;
 
 /// ID of the first of these faults.
-const FIRST_ID: u64 = 2000;
+const FIRST_FAULT_ID: u64 = 2000;
 /// Time by which a cluster without faults has formed, in milliseconds.
 const FORMED_BY_MS: u64 = 2500;
 /// Time for which the state of a node differs silently, in milliseconds. Large states are compared every five seconds.
-const SILENT_DIVERGENCE_MILLIS: u64 = 9000;
+const SILENT_DIVERGENCE_MS: u64 = 9000;
 
 /// Decides how the state machine runs, and adds its faults.
-pub fn add_machine(
-    kind: Kind,
+pub fn add_state_machine_faults(
+    run_kind: Kind,
     rng: &mut Stream,
     world: WorldKind,
     shape: &mut Shape,
@@ -35,12 +35,12 @@ pub fn add_machine(
     if world != WorldKind::Pure || shape.is_large() {
         return;
     }
-    let mut plan = Plan::new(rng, shape, faults).numbered_from(FIRST_ID);
+    let mut plan = Plan::new(rng, shape, faults).numbered_from(FIRST_FAULT_ID);
     let has_fault = |plan: &Plan<'_>, kind| plan.faults.iter().any(|window| window.fault.kind() == kind);
     if has_fault(&plan, FaultKind::Divergence) {
-        return plan.make_divergence_silent();
+        return plan.maybe_make_divergence_silent();
     }
-    if matches!(kind, Kind::Short | Kind::Lasting) {
+    if matches!(run_kind, Kind::Short | Kind::Lasting) {
         match plan.rng.below(24) {
             0 | 1 => plan.add_poison(),
             2 | 3 if !plan.shape.has_defaults => plan.add_failing_restore(),
@@ -48,8 +48,9 @@ pub fn add_machine(
             _ => {}
         }
     }
-    let needs_calm = [FaultKind::SplitBrain, FaultKind::Clone].into_iter().any(|kind| has_fault(&plan, kind));
-    if plan.shape.offloads && !needs_calm && plan.rng.chance(1, 2) {
+    let has_exclusive_operation =
+        [FaultKind::SplitBrain, FaultKind::Clone].into_iter().any(|kind| has_fault(&plan, kind));
+    if plan.shape.offloads && !has_exclusive_operation && plan.rng.chance(1, 2) {
         plan.add_slow_machines();
     }
 }
@@ -57,27 +58,27 @@ pub fn add_machine(
 impl Plan<'_> {
     /// Draws a period of up to `duration_ms_max` milliseconds, after the cluster has formed and before the faults end.
     pub(super) fn random_period(&mut self, duration_ms_max: u64) -> (u64, u64) {
-        let begins = self.rng.between(FORMED_BY_MS, self.shape.faults_until - 1500);
-        let ends = begins + self.rng.between(1000, duration_ms_max);
-        (begins, ends.min(self.shape.faults_until - 1))
+        let start_ms = self.rng.between(FORMED_BY_MS, self.shape.faults_until - 1500);
+        let end_ms = start_ms + self.rng.between(1000, duration_ms_max);
+        (start_ms, end_ms.min(self.shape.faults_until - 1))
     }
 
     /// Slows the state machines of all nodes down, or those of some.
     fn add_slow_machines(&mut self) {
-        let (begins, ends) = self.random_period(5000);
+        let (start_ms, end_ms) = self.random_period(5000);
         let affects_all_nodes = self.rng.chance(1, 2);
         let command_ms = *pick(self.rng, &[2, 30, 200, 700]);
         let query_ms = *pick(self.rng, &[1, 100, 3500]);
         for node in 1..=self.shape.nodes {
             if affects_all_nodes || self.rng.chance(1, 2) {
-                self.add(begins, ends, Fault::SlowMachine { node, command: command_ms, query: query_ms });
+                self.add(start_ms, end_ms, Fault::SlowMachine { node, command: command_ms, query: query_ms });
             }
         }
     }
 
     fn add_poison(&mut self) {
-        let (begins, ends) = self.random_period(3000);
-        self.add(begins, ends, Fault::Poison);
+        let (start_ms, end_ms) = self.random_period(3000);
+        self.add(start_ms, end_ms, Fault::Poison);
     }
 
     /// Lets a node miss so much that it needs a snapshot.
@@ -86,9 +87,9 @@ impl Plan<'_> {
         self.shape.snapshot_entries = self.shape.snapshot_entries.min(30);
         self.shape.retained_entries = self.shape.retained_entries.min(2);
         // The node waits for two seconds after the first failure, and for four after the second.
-        let begins = self.shape.faults_until - 7000;
-        self.add(begins, begins + 1500, Fault::Restart { node });
-        self.add(begins, begins + 5000, Fault::FailingRestore { node });
+        let start_ms = self.shape.faults_until - 7000;
+        self.add(start_ms, start_ms + 1500, Fault::Restart { node });
+        self.add(start_ms, start_ms + 5000, Fault::FailingRestore { node });
     }
 
     /// Starts one initial member with another program or another state while the cluster forms.
@@ -102,18 +103,18 @@ impl Plan<'_> {
     }
 
     /// Makes half of the divergences show only in a state that is too large for the frequent comparison.
-    fn make_divergence_silent(&mut self) {
+    fn maybe_make_divergence_silent(&mut self) {
         if self.rng.chance(1, 2) {
             return;
         }
         self.shape.diverges_silently = true;
         self.shape.set_knob(Knob::ComparedBytes, 200);
         self.shape.snapshot_entries = self.shape.snapshot_entries.max(300);
-        self.shape.extend_faults(SILENT_DIVERGENCE_MILLIS);
-        let until = self.shape.faults_until - 1;
+        self.shape.extend_faults(SILENT_DIVERGENCE_MS);
+        let end_ms = self.shape.faults_until - 1;
         self.faults.retain(|window| window.fault.kind() == FaultKind::Divergence);
         for window in self.faults.iter_mut() {
-            window.ends = until;
+            window.ends = end_ms;
         }
     }
 }

@@ -8,11 +8,11 @@ mod procedures;
 mod targeted;
 mod trials;
 
-pub use self::database::{add_database, add_scarcity};
-pub(crate) use self::draw::of_tape;
-pub use self::draw::{budget, lost_nodes, plan};
-pub use self::machine::add_machine;
+pub use self::database::{add_database, add_space_limits_and_fetches};
+pub(crate) use self::draw::draw_plan_from_tape;
+pub use self::draw::{budget, draw_plan, lost_nodes};
+pub use self::machine::add_state_machine_faults;
 pub use self::operations::add_operation;
-pub use self::procedures::{add_everything, add_maintenance};
-pub use self::trials::add_trial;
+pub use self::procedures::{add_combined_operations, add_maintenance};
+pub use self::trials::finish_plan;
 pub use crate::kit::faults::bursts::{damaged_nodes, voters_taken};

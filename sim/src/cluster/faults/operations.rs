@@ -31,7 +31,7 @@ use crate::cluster::scenario::shape::{NODES_MAX, Shape};
 use crate::kit::faults::{Fault, FaultKind, Window};
 
 /// First ID of these faults, above the IDs of all others.
-const FIRST_ID: u64 = 1001;
+const FIRST_FAULT_ID: u64 = 1001;
 /// The node that bootstraps a cluster with a single initial member.
 const INITIAL_MEMBER: u64 = 1;
 /// Time between the restarts of a node before its backup, in milliseconds.
@@ -39,11 +39,11 @@ const RESTART_INTERVAL_MS: u64 = 500;
 /// Time by which all nodes have joined, in milliseconds.
 pub(super) const ALL_JOINED_BY_MS: u64 = 14_000;
 /// Time without faults in which all joining nodes become voters, in milliseconds.
-const ALL_VOTE_WITHIN_MS: u64 = 7000;
+const PROMOTION_MS: u64 = 7000;
 /// Time after its start in which the initial member finds its cluster, or bootstraps another one, in milliseconds.
-const BOOTSTRAP_MILLIS: u64 = 6000;
+const BOOTSTRAP_MS: u64 = 6000;
 /// Longest time that a wall clock is wrong, in milliseconds.
-const WRONG_CLOCK_MILLIS_MAX: u64 = 3500;
+const WRONG_CLOCK_MS_MAX: u64 = 3500;
 /// Largest error of a wall clock, in seconds.
 const WALL_CLOCK_ERROR_SECONDS_MAX: u64 = 250_000_000;
 
@@ -73,13 +73,13 @@ pub fn add_operation(
         FaultKind::Recovery => plan.add_recovery(),
         FaultKind::Restore => plan.add_restore(),
         FaultKind::FounderEmptied => {
-            plan.wipe_initial_member(Fault::FounderEmptied { node: INITIAL_MEMBER }, world)
+            plan.lose_initial_members_disk(Fault::FounderEmptied { node: INITIAL_MEMBER }, world)
         }
         FaultKind::FounderDamaged => {
-            plan.wipe_initial_member(Fault::FounderDamaged { node: INITIAL_MEMBER }, world)
+            plan.lose_initial_members_disk(Fault::FounderDamaged { node: INITIAL_MEMBER }, world)
         }
         FaultKind::SplitBrain => plan.add_split_brain(),
-        FaultKind::TwoNames => plan.add_two_names(),
+        FaultKind::TwoNames => plan.add_mismatched_peer_names(),
         FaultKind::Relocation => plan.add_relocation(),
         FaultKind::JointRemoval => plan.add_joint_removal(),
         FaultKind::Clone => plan.add_cloned_host(),
@@ -99,16 +99,16 @@ pub(super) struct Plan<'a> {
 
 impl<'a> Plan<'a> {
     pub(super) fn new(rng: &'a mut Stream, shape: &'a mut Shape, faults: &'a mut Vec<Window>) -> Plan<'a> {
-        Plan { rng, shape, faults, next_id: FIRST_ID }
+        Plan { rng, shape, faults, next_id: FIRST_FAULT_ID }
     }
 
-    pub(super) fn numbered_from(self, next_id: u64) -> Plan<'a> {
-        Plan { next_id, ..self }
+    pub(super) fn numbered_from(self, first_id: u64) -> Plan<'a> {
+        Plan { next_id: first_id, ..self }
     }
 
     /// Adds a fault. Here and in the other methods, times are in milliseconds from the start of the run.
-    pub(super) fn add(&mut self, begins: u64, ends: u64, fault: Fault) {
-        self.faults.push(Window { id: self.next_id, begins, ends, fault });
+    pub(super) fn add(&mut self, start_ms: u64, end_ms: u64, fault: Fault) {
+        self.faults.push(Window { id: self.next_id, begins: start_ms, ends: end_ms, fault });
         self.next_id += 1;
     }
 
@@ -125,7 +125,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Ensures that one node bootstraps the cluster, and at least two others join it.
-    fn ensure_one_initial_member(&mut self) {
+    fn use_single_initial_member(&mut self) {
         self.shape.nodes = self.shape.nodes.max(3);
         self.shape.newcomers = self.shape.nodes - 1;
         self.shape.replace_after = 0;
@@ -143,139 +143,139 @@ impl<'a> Plan<'a> {
     }
 
     /// Draws the start of an operation, at least 16 s before the faults end. If they end too soon for that, the start is
-    /// within a second of `earliest`.
-    fn random_start(&mut self, earliest: u64, latest: u64) -> u64 {
-        let latest = latest.min(self.shape.faults_until.saturating_sub(16_000)).max(earliest + 1000);
-        self.rng.between(earliest, latest)
+    /// within a second of `earliest_ms`.
+    fn random_start(&mut self, earliest_ms: u64, latest_ms: u64) -> u64 {
+        let latest_ms = latest_ms.min(self.shape.faults_until.saturating_sub(16_000)).max(earliest_ms + 1000);
+        self.rng.between(earliest_ms, latest_ms)
     }
 
     /// Lets the faults last beyond this time.
-    fn extend_faults_beyond(&mut self, until: u64) {
-        self.shape.end_faults_at(self.shape.faults_until.max(until + 1));
+    fn extend_faults_beyond(&mut self, end_ms: u64) {
+        self.shape.end_faults_at(self.shape.faults_until.max(end_ms + 1));
     }
 
     /// Removes the other faults in this period.
-    pub(super) fn remove_faults_in(&mut self, from: u64, until: u64) {
-        self.faults.retain(|window| window.ends < from || window.begins > until);
+    pub(super) fn remove_faults_in(&mut self, start_ms: u64, end_ms: u64) {
+        self.faults.retain(|window| window.ends < start_ms || window.begins > end_ms);
     }
 
     /// Adds up to two nodes that join the remaining one.
-    fn add_successors(&mut self, survivor: u64, resumes_at: u64) {
-        let successor_count = self.rng.below(3).min(NODES_MAX - self.shape.nodes);
-        self.shape.nodes += successor_count;
-        self.shape.newcomers += successor_count;
-        self.shape.successors = successor_count;
+    fn add_survivor_and_joiners(&mut self, survivor: u64, restart_ms: u64) {
+        let joiner_count = self.rng.below(3).min(NODES_MAX - self.shape.nodes);
+        self.shape.nodes += joiner_count;
+        self.shape.newcomers += joiner_count;
+        self.shape.successors = joiner_count;
         self.shape.survivor = survivor;
-        self.shape.goes_on_at = resumes_at;
-        self.extend_faults_beyond(resumes_at + 4000);
+        self.shape.goes_on_at = restart_ms;
+        self.extend_faults_beyond(restart_ms + 4000);
     }
 
     fn add_recovery(&mut self) {
         self.ensure_initial_members(3);
         self.remove_node_losses();
-        let begins = self.random_start(ALL_JOINED_BY_MS, 22_000);
-        let ends = begins + self.rng.between(500, 3000);
-        self.remove_faults_in(begins - 500, ends + 2000);
+        let start_ms = self.random_start(ALL_JOINED_BY_MS, 22_000);
+        let end_ms = start_ms + self.rng.between(500, 3000);
+        self.remove_faults_in(start_ms - 500, end_ms + 2000);
         let node = self.random_node();
-        self.add(begins, ends, Fault::Recovery { node });
-        self.add_successors(node, ends);
+        self.add(start_ms, end_ms, Fault::Recovery { node });
+        self.add_survivor_and_joiners(node, end_ms);
     }
 
     fn add_restore(&mut self) {
         self.ensure_initial_members(3);
         self.remove_node_losses();
-        let begins = self.random_start(ALL_JOINED_BY_MS, 20_000);
-        let ends = begins + self.rng.between(2000, self.shape.faults_until / 4);
+        let start_ms = self.random_start(ALL_JOINED_BY_MS, 20_000);
+        let end_ms = start_ms + self.rng.between(2000, self.shape.faults_until / 4);
         let node = self.random_node();
         // The node restarts a few times before it is backed up.
         let restart_count = self.rng.below(6);
-        self.remove_faults_in(begins - RESTART_INTERVAL_MS * (restart_count + 1), begins + 1000);
-        self.remove_faults_in(ends - 500, ends + 2000);
+        self.remove_faults_in(start_ms - RESTART_INTERVAL_MS * (restart_count + 1), start_ms + 1000);
+        self.remove_faults_in(end_ms - 500, end_ms + 2000);
         for restart_number in 1..=restart_count {
-            let killed_at = begins - RESTART_INTERVAL_MS * restart_number;
-            self.add(killed_at, killed_at + 50, Fault::Restart { node });
+            let kill_ms = start_ms - RESTART_INTERVAL_MS * restart_number;
+            self.add(kill_ms, kill_ms + 50, Fault::Restart { node });
         }
-        self.add(begins, ends, Fault::Restore { node });
-        self.add_successors(node, ends);
+        self.add(start_ms, end_ms, Fault::Restore { node });
+        self.add_survivor_and_joiners(node, end_ms);
     }
 
-    fn wipe_initial_member(&mut self, fault: Fault, world: WorldKind) {
-        self.ensure_one_initial_member();
+    fn lose_initial_members_disk(&mut self, fault: Fault, world: WorldKind) {
+        self.use_single_initial_member();
         self.remove_node_losses();
-        let begins = self.random_start(ALL_JOINED_BY_MS + 2000, 25_000);
+        let start_ms = self.random_start(ALL_JOINED_BY_MS + 2000, 25_000);
         // Two thirds of the runs in the pure world have a founding record.
-        if world == WorldKind::Pure && !begins.is_multiple_of(3) {
-            return self.wipe_with_founding_record(fault);
+        if world == WorldKind::Pure && !start_ms.is_multiple_of(3) {
+            return self.lose_disk_with_founding_record(fault);
         }
-        let ends = begins + BOOTSTRAP_MILLIS;
-        self.remove_faults_in(begins - 1000, ends + BOOTSTRAP_MILLIS);
-        self.extend_faults_beyond(ends + BOOTSTRAP_MILLIS);
+        let end_ms = start_ms + BOOTSTRAP_MS;
+        self.remove_faults_in(start_ms - 1000, end_ms + BOOTSTRAP_MS);
+        self.extend_faults_beyond(end_ms + BOOTSTRAP_MS);
         // A node that restarts with another version is absent for a moment, too.
         self.shape.cancel_upgrade();
         if world == WorldKind::Turmoil && self.rng.chance(3, 4) {
-            self.stall_initial_member(begins);
+            self.stall_initial_member(start_ms);
         }
-        self.add(begins, ends, fault);
+        self.add(start_ms, end_ms, fault);
     }
 
     /// Gives the initial member a founding record, and takes its disk at any time. In two of three cases, the other nodes
     /// cannot answer it for a while: it is cut off, or they are paused.
-    fn wipe_with_founding_record(&mut self, fault: Fault) {
+    fn lose_disk_with_founding_record(&mut self, fault: Fault) {
         self.shape.has_founding_record = true;
-        let begins = self.rng.between(1, self.shape.faults_until * 3 / 5);
-        let ends = self.shape.faults_until - 1;
-        let silent_until = begins + self.rng.between(500, 4000);
+        let start_ms = self.rng.between(1, self.shape.faults_until * 3 / 5);
+        let end_ms = self.shape.faults_until - 1;
+        let silence_end_ms = start_ms + self.rng.between(500, 4000);
         match self.rng.below(3) {
-            0 => self.add(begins, silent_until, Fault::Partition { island: vec![INITIAL_MEMBER] }),
+            0 => self.add(start_ms, silence_end_ms, Fault::Partition { island: vec![INITIAL_MEMBER] }),
             1 => {
                 for node in INITIAL_MEMBER + 1..=self.shape.nodes {
-                    self.add(begins, silent_until, Fault::Pause { node });
+                    self.add(start_ms, silence_end_ms, Fault::Pause { node });
                 }
             }
             _ => {}
         }
-        self.add(begins, ends, fault);
+        self.add(start_ms, end_ms, fault);
     }
 
     /// Delays the initial member's last acknowledgements. That inflates its peers' round-trip estimates, and so QUIC's timeouts.
-    fn stall_initial_member(&mut self, until: u64) {
-        self.remove_faults_in(until - 2400, until);
+    fn stall_initial_member(&mut self, end_ms: u64) {
+        self.remove_faults_in(end_ms - 2400, end_ms);
         for to in INITIAL_MEMBER + 1..=self.shape.nodes {
-            self.add(until - 1400, until, Fault::Clog { from: INITIAL_MEMBER, to });
+            self.add(end_ms - 1400, end_ms, Fault::Clog { from: INITIAL_MEMBER, to });
         }
-        self.add(until - 800, until, Fault::Pause { node: INITIAL_MEMBER });
+        self.add(end_ms - 800, end_ms, Fault::Pause { node: INITIAL_MEMBER });
     }
 
     fn add_split_brain(&mut self) {
-        self.ensure_one_initial_member();
+        self.use_single_initial_member();
         self.remove_node_losses();
-        let begins = self.random_start(ALL_JOINED_BY_MS, 18_000);
-        self.remove_faults_in(begins - ALL_VOTE_WITHIN_MS, u64::MAX);
-        self.extend_faults_beyond(begins + 15_000);
+        let start_ms = self.random_start(ALL_JOINED_BY_MS, 18_000);
+        self.remove_faults_in(start_ms - PROMOTION_MS, u64::MAX);
+        self.extend_faults_beyond(start_ms + 15_000);
         self.shape.cancel_upgrade();
         self.shape.rest = None;
-        self.add(begins, begins + 3000, Fault::Partition { island: vec![INITIAL_MEMBER] });
-        self.add(begins, self.shape.faults_until - 1, Fault::SplitBrain { node: INITIAL_MEMBER });
+        self.add(start_ms, start_ms + 3000, Fault::Partition { island: vec![INITIAL_MEMBER] });
+        self.add(start_ms, self.shape.faults_until - 1, Fault::SplitBrain { node: INITIAL_MEMBER });
     }
 
-    pub(super) fn add_two_names(&mut self) {
+    pub(super) fn add_mismatched_peer_names(&mut self) {
         self.ensure_initial_members(2);
         self.add(0, self.shape.faults_until - 1, Fault::TwoNames);
     }
 
     fn add_relocation(&mut self) {
         if self.rng.chance(1, 2) {
-            self.ensure_one_initial_member();
+            self.use_single_initial_member();
         } else {
             self.ensure_initial_members(2);
         }
         self.remove_node_losses();
         // With gossip, the members would find each other in another way.
         self.shape.gossip_period = 0;
-        let begins = self.random_start(ALL_JOINED_BY_MS, 25_000);
-        let ends = begins + self.rng.between(300, 2000);
-        self.remove_faults_in(begins - 500, ends + 1000);
-        self.add(begins, ends, Fault::Relocation);
+        let start_ms = self.random_start(ALL_JOINED_BY_MS, 25_000);
+        let end_ms = start_ms + self.rng.between(300, 2000);
+        self.remove_faults_in(start_ms - 500, end_ms + 1000);
+        self.add(start_ms, end_ms, Fault::Relocation);
     }
 
     fn add_joint_removal(&mut self) {
@@ -290,21 +290,21 @@ impl<'a> Plan<'a> {
         let nodes = (first_index..first_index + removed_count)
             .map(|index| index % initial_member_count + 1)
             .collect();
-        let begins = self.random_start(ALL_JOINED_BY_MS, 25_000);
-        self.extend_faults_beyond(begins + 6000);
-        self.add(begins, begins + 5000, Fault::JointRemoval { nodes });
+        let start_ms = self.random_start(ALL_JOINED_BY_MS, 25_000);
+        self.extend_faults_beyond(start_ms + 6000);
+        self.add(start_ms, start_ms + 5000, Fault::JointRemoval { nodes });
     }
 
     fn add_cloned_host(&mut self) {
         self.ensure_initial_members(3);
         self.remove_node_losses();
-        let begins = self.random_start(ALL_JOINED_BY_MS, 25_000);
-        let ends = begins + self.rng.between(3000, 8000);
+        let start_ms = self.random_start(ALL_JOINED_BY_MS, 25_000);
+        let end_ms = start_ms + self.rng.between(3000, 8000);
         let node = self.rng.between(1, self.shape.initial_members() + 1);
-        self.remove_faults_in(begins - 500, ends + 1000);
-        self.extend_faults_beyond(ends + 1000);
+        self.remove_faults_in(start_ms - 500, end_ms + 1000);
+        self.extend_faults_beyond(end_ms + 1000);
         self.shape.gossip_period = 200;
-        self.add(begins, ends, Fault::Clone { node });
+        self.add(start_ms, end_ms, Fault::Clone { node });
     }
 
     /// Ensures that the nodes have partitions.
@@ -322,23 +322,23 @@ impl<'a> Plan<'a> {
         self.faults
             .retain(|window| !matches!(window.fault.kind(), FaultKind::ClockJump | FaultKind::ClockDrift));
         // A node trusts its clock from the second reading on, after 10 s.
-        let mut begins = self.rng.between(6000, 14_000);
-        while begins + WRONG_CLOCK_MILLIS_MAX < self.shape.faults_until {
-            let ends = begins + self.rng.between(200, WRONG_CLOCK_MILLIS_MAX);
+        let mut start_ms = self.rng.between(6000, 14_000);
+        while start_ms + WRONG_CLOCK_MS_MAX < self.shape.faults_until {
+            let end_ms = start_ms + self.rng.between(200, WRONG_CLOCK_MS_MAX);
             let node = self.random_node();
-            let seconds =
+            let error_seconds =
                 i64::try_from(self.rng.between(100, WALL_CLOCK_ERROR_SECONDS_MAX)).expect("the maximum fits");
-            let seconds_ahead = if self.rng.chance(1, 2) { seconds } else { -seconds };
-            self.add(begins, ends, Fault::WallClock { node, ahead: seconds_ahead });
-            begins = ends + self.rng.between(200, 4000);
+            let seconds_ahead = if self.rng.chance(1, 2) { error_seconds } else { -error_seconds };
+            self.add(start_ms, end_ms, Fault::WallClock { node, ahead: seconds_ahead });
+            start_ms = end_ms + self.rng.between(200, 4000);
         }
     }
 
     fn add_reassignments(&mut self) {
         self.ensure_initial_members(4);
         self.ensure_partitions();
-        let begins = self.random_start(6000, 20_000);
-        let ends = begins + self.rng.between(5000, 12_000);
-        self.add(begins, ends, Fault::Reassignments);
+        let start_ms = self.random_start(6000, 20_000);
+        let end_ms = start_ms + self.rng.between(5000, 12_000);
+        self.add(start_ms, end_ms, Fault::Reassignments);
     }
 }

@@ -35,14 +35,14 @@ use crate::kit::runtime::choice::below;
 /// Time that one procedure may take, in milliseconds.
 const PROCEDURE_MS_MAX: u64 = 90_000;
 /// Time within which the wrong results of a member must be reported, in milliseconds.
-const DIVERGENCE_MILLIS: u64 = 4500;
+const DIVERGENCE_MS: u64 = 4500;
 /// Time for which a member must be silent before a joining node replaces it, in milliseconds.
 const SHORT_SILENCE_MS: u64 = 2000;
 /// An alternative to [`SHORT_SILENCE_MS`] that is much longer than a join.
 const LONG_SILENCE_MS: u64 = 6000;
 
 /// The kinds of maintenance. A run with several kinds performs them in this order.
-const KINDS: [FaultKind; 10] = [
+const MAINTENANCE_KINDS: [FaultKind; 10] = [
     FaultKind::RollingUpgrade,
     FaultKind::ScaleUp,
     FaultKind::RollingRestart,
@@ -55,7 +55,7 @@ const KINDS: [FaultKind; 10] = [
     FaultKind::Ailment,
 ];
 
-/// Number of the first [`KINDS`] that can be combined. The others need a period without other faults, which would leave
+/// Number of the first [`MAINTENANCE_KINDS`] that can be combined. The others need a period without other faults, which would leave
 /// too few faults in a run.
 const COMBINABLE_KIND_COUNT: usize = 7;
 
@@ -67,23 +67,28 @@ pub fn add_maintenance(
     shape: &mut Shape,
     faults: &mut Vec<Window>,
 ) {
-    let kinds: Vec<FaultKind> = KINDS.into_iter().filter(|kind| kind.is_of(world)).collect();
+    let kinds: Vec<FaultKind> = MAINTENANCE_KINDS.into_iter().filter(|kind| kind.is_of(world)).collect();
     let kind_index = variant * to_u64(kinds.len()) / VARIANT_COUNT;
     let kind = kinds[to_usize(kind_index)];
     Plan::new(rng, shape, faults).add_maintenance(kind);
 }
 
 /// Adds several cluster operations at once, and adapts the shape to them.
-pub fn add_everything(rng: &mut Stream, world: WorldKind, shape: &mut Shape, faults: &mut Vec<Window>) {
+pub fn add_combined_operations(
+    rng: &mut Stream,
+    world: WorldKind,
+    shape: &mut Shape,
+    faults: &mut Vec<Window>,
+) {
     let mut plan = Plan::new(rng, shape, faults);
     plan.ensure_initial_members(4);
-    let begins = plan.rng.between(2500, 4000);
-    plan.add(begins, plan.shape.faults_until - 1, Fault::Reassignments);
+    let start_ms = plan.rng.between(2500, 4000);
+    plan.add(start_ms, plan.shape.faults_until - 1, Fault::Reassignments);
     if plan.rng.chance(1, 3) {
-        plan.add_two_names();
+        plan.add_mismatched_peer_names();
     }
     let mut kinds: Vec<FaultKind> =
-        KINDS[..COMBINABLE_KIND_COUNT].iter().copied().filter(|kind| kind.is_of(world)).collect();
+        MAINTENANCE_KINDS[..COMBINABLE_KIND_COUNT].iter().copied().filter(|kind| kind.is_of(world)).collect();
     while kinds.len() > 3 {
         kinds.remove(below(plan.rng, kinds.len()));
     }
@@ -120,7 +125,7 @@ impl Plan<'_> {
             }
             FaultKind::ScaleDown => self.add_procedure(Fault::ScaleDown { node }),
             FaultKind::Decay => self.add_decay(),
-            FaultKind::DiskFills => self.add_full_disks(),
+            FaultKind::DiskFills => self.add_filling_disks(),
             FaultKind::UnreadableState => self.add_unreadable_state(),
             FaultKind::Ailment => self.add_slow_disks(node),
             _ => self.add_divergence(node),
@@ -131,7 +136,7 @@ impl Plan<'_> {
     fn add_procedure(&mut self, fault: Fault) {
         let faults_end_ms = self.shape.faults_until;
         let starts_during_faults = self.rng.chance(1, 2) && self.shape.trial.is_none();
-        let begins = if starts_during_faults {
+        let start_ms = if starts_during_faults {
             self.rng.between(faults_end_ms / 2, faults_end_ms)
         } else {
             faults_end_ms
@@ -140,7 +145,7 @@ impl Plan<'_> {
             self.ensure_partitions();
         }
         // Only the start of the window matters, because a procedure takes as long as it needs.
-        self.add(begins, begins + 1, fault);
+        self.add(start_ms, start_ms + 1, fault);
         self.shape.extend_quorum(PROCEDURE_MS_MAX);
     }
 
@@ -167,16 +172,16 @@ impl Plan<'_> {
     }
 
     /// Lets records fill the disks of some nodes, for long enough that these restart and work without free space.
-    fn add_full_disks(&mut self) {
+    fn add_filling_disks(&mut self) {
         self.ensure_large_records();
-        let begins = self.rng.between(3000, 5000);
-        self.remove_faults_in(begins, u64::MAX);
+        let start_ms = self.rng.between(3000, 5000);
+        self.remove_faults_in(start_ms, u64::MAX);
         self.shape.rest = None;
         self.shape.upgrade_at = 0;
         self.shape.extend_faults(4000);
         let full_node_count = self.rng.between(1, self.shape.nodes + 1);
         for node in 1..=full_node_count {
-            self.add(begins, self.shape.faults_until - 1, Fault::DiskFills { node });
+            self.add(start_ms, self.shape.faults_until - 1, Fault::DiskFills { node });
         }
         self.shape.extend_quorum(PROCEDURE_MS_MAX);
     }
@@ -189,9 +194,9 @@ impl Plan<'_> {
         // A node cannot continue from an image whose state cannot be decoded.
         self.shape.snapshot_entries = 30;
         self.shape.records_flights = false;
-        let begins = self.rng.between(1500, 3500);
-        let ends = begins + self.rng.between(1500, 3500);
-        self.add(begins, ends, Fault::UnreadableState);
+        let start_ms = self.rng.between(1500, 3500);
+        let end_ms = start_ms + self.rng.between(1500, 3500);
+        self.add(start_ms, end_ms, Fault::UnreadableState);
     }
 
     /// Lets a node answer differently, while nothing keeps the nodes from comparing their answers.
@@ -201,13 +206,13 @@ impl Plan<'_> {
         shape.upgrade_at = 0;
         shape.retained_entries = 100;
         shape.retained_bytes = 0;
-        let begins = shape.faults_until - DIVERGENCE_MILLIS;
+        let start_ms = shape.faults_until - DIVERGENCE_MS;
         // A node has no answers to compare until it has joined.
         if node > shape.initial_members() {
-            shape.extend_faults(ALL_JOINED_BY_MS.saturating_sub(begins));
+            shape.extend_faults(ALL_JOINED_BY_MS.saturating_sub(start_ms));
         }
-        let ends = shape.faults_until - 1;
-        self.remove_faults_in(0, ends);
-        self.add(begins, ends, Fault::Divergence { node });
+        let end_ms = shape.faults_until - 1;
+        self.remove_faults_in(0, end_ms);
+        self.add(start_ms, end_ms, Fault::Divergence { node });
     }
 }

@@ -8,9 +8,9 @@ use crate::kit::faults::{Fault, FaultKind, Transition, Victim, Window};
 use crate::kit::runtime::choice::pick;
 
 /// ID of the first of these faults.
-const FIRST_ID: u64 = 5000;
+const FIRST_FAULT_ID: u64 = 5000;
 /// Time before which no such fault occurs, in milliseconds.
-const QUIET_START_MS: u64 = 1500;
+const EARLIEST_START_MS: u64 = 1500;
 
 /// Aims some faults at the transitions that the run can have. They also occur while an operator follows a procedure.
 pub(super) fn add_targeted_faults(rng: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>) {
@@ -19,7 +19,7 @@ pub(super) fn add_targeted_faults(rng: &mut Stream, shape: &mut Shape, faults: &
         shape.newcomers > 0 || has_fault(FaultKind::ScaleUp) || has_fault(FaultKind::VolumeReplacement);
     let has_procedure = faults.iter().any(|window| window.fault.kind().is_procedure());
     let takes_snapshots = shape.snapshot_entries <= 300;
-    let candidates = [
+    let transitions = [
         (Transition::Snapshot, takes_snapshots),
         (Transition::Transfer, has_joins || takes_snapshots),
         (Transition::Join, has_joins),
@@ -29,20 +29,20 @@ pub(super) fn add_targeted_faults(rng: &mut Stream, shape: &mut Shape, faults: &
         (Transition::HandOver, has_procedure || has_fault(FaultKind::HandOver)),
         (Transition::Fetch, shape.on_disk.is_some()),
     ];
-    let ends = if has_procedure { shape.quorum_until } else { shape.faults_until - 1 };
-    let mut plan = Plan::new(rng, shape, faults).numbered_from(FIRST_ID);
-    for (transition, is_possible) in candidates {
+    let end_ms = if has_procedure { shape.quorum_until } else { shape.faults_until - 1 };
+    let mut plan = Plan::new(rng, shape, faults).numbered_from(FIRST_FAULT_ID);
+    for (transition, is_possible) in transitions {
         if !is_possible {
             continue;
         }
         // A fetch is rare, and has to continue after each interruption.
         let fault_count = plan.rng.below(if transition == Transition::Fetch { 12 } else { 3 });
         for _ in 0..fault_count {
-            let step_count = *pick(plan.rng, &[1, 4, 16]);
-            let step = plan.rng.below(step_count);
+            let step_bound = *pick(plan.rng, &[1, 4, 16]);
+            let step = plan.rng.below(step_bound);
             let victim = *pick(plan.rng, &[Victim::Node, Victim::Peer, Victim::Leader, Victim::Message]);
-            let begins = plan.rng.between(QUIET_START_MS, plan.shape.faults_until / 2);
-            plan.add(begins, ends, Fault::Strike { transition, step, victim });
+            let start_ms = plan.rng.between(EARLIEST_START_MS, plan.shape.faults_until / 2);
+            plan.add(start_ms, end_ms, Fault::Strike { transition, step, victim });
         }
     }
 }

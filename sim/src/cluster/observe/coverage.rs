@@ -26,10 +26,10 @@ use crate::kit::faults::Transition;
 
 /// Declares an enum `Mark` from pairs of a variant and its description.
 macro_rules! marks {
-    ($($mark:ident $words:literal,)*) => {
+    ($($mark:ident $description:literal,)*) => {
         /// An event or a rare branch that is counted.
         #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, serde::Deserialize, serde::Serialize)]
-        pub enum Mark { $(#[doc = $words] $mark,)* }
+        pub enum Mark { $(#[doc = $description] $mark,)* }
 
         impl Mark {
             /// All marks.
@@ -38,7 +38,7 @@ macro_rules! marks {
 
         impl From<Mark> for &str {
             fn from(mark: Mark) -> Self {
-                match mark { $(Mark::$mark => $words,)* }
+                match mark { $(Mark::$mark => $description,)* }
             }
         }
     };
@@ -233,7 +233,7 @@ impl Mark {
 }
 
 /// Code of the message with which a node whose state is on disk asks for another snapshot.
-const SNAPSHOT_REQUEST_KIND: u64 = 3;
+const SNAPSHOT_REQUEST_CODE: u64 = 3;
 /// The bit in the number of a `ReadIndex` message that makes it a readiness probe instead of a read.
 const READINESS_PROBE_BIT: u64 = 1 << 63;
 
@@ -324,7 +324,7 @@ impl Coverage {
                 let is_about_database = snapshot_info.at.index.value() == 0;
                 if !is_about_database {
                     reachable!(self, SnapshotSent);
-                } else if snapshot_info.length == SNAPSHOT_REQUEST_KIND {
+                } else if snapshot_info.length == SNAPSHOT_REQUEST_CODE {
                     reachable!(self, SnapshotAsked);
                 }
             }
@@ -374,10 +374,11 @@ impl Coverage {
         if trims_records {
             reachable!(self, LogTrimmed);
         }
-        let Some(first) = batch.entries.first() else { return };
-        let Some(last) = batch.entries.last() else { return };
-        let previous_last_index = self.last_indexes.insert(node, last.at.index);
-        let overwrites_entries = previous_last_index.is_some_and(|last_index| first.at.index <= last_index);
+        let Some(first_entry) = batch.entries.first() else { return };
+        let Some(last_entry) = batch.entries.last() else { return };
+        let previous_last_index = self.last_indexes.insert(node, last_entry.at.index);
+        let overwrites_entries =
+            previous_last_index.is_some_and(|last_index| first_entry.at.index <= last_index);
         if overwrites_entries {
             reachable!(self, TailReplaced);
         }

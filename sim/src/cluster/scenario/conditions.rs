@@ -55,7 +55,7 @@ pub struct OnDisk {
 
 /// A period in which a part of the workload pauses while the other part continues.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Rest {
+pub struct WorkloadPause {
     /// The part that pauses.
     pub traffic: Traffic,
     /// Start of the period, in milliseconds.

@@ -10,7 +10,7 @@ use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::Stream;
 
 use super::WorldKind;
-use super::conditions::{RecordLimits, Rest, Traffic, Trial};
+use super::conditions::{RecordLimits, Traffic, Trial, WorkloadPause};
 use super::kind::Kind;
 use super::shape::Shape;
 use crate::kit::runtime::choice::pick;
@@ -42,11 +42,11 @@ const KNOBS: [(Knob, u64, u64); 22] = [
 ];
 
 /// The knobs that only runs with partitions lower, with their lowest and highest values.
-const RECORD_KNOBS: [(Knob, u64, u64); 3] =
+const PARTITION_KNOBS: [(Knob, u64, u64); 3] =
     [(Knob::WindowBytes, 2000, 20_000), (Knob::ExchangeQuestions, 2, 6), (Knob::ReadAheadBytes, 500, 50_000)];
 
 /// Time for which the restricted programs get no new certificate.
-const LAPSE_SECONDS: u64 = 4;
+const CERTIFICATE_LAPSE_SECONDS: u64 = 4;
 
 impl Shape {
     /// Draws the application, the speed of hosts and links, and a period of rest.
@@ -80,15 +80,15 @@ impl Shape {
         }
         if self.has_partitions() && rng.chance(1, 5) {
             let traffic = *pick(rng, &[Traffic::Log, Traffic::Log, Traffic::Records]);
-            let from = rng.between(self.faults_until / 3, self.faults_until / 2);
-            self.rest = Some(Rest { traffic, from, until: self.faults_until });
+            let start_ms = rng.between(self.faults_until / 3, self.faults_until / 2);
+            self.rest = Some(WorkloadPause { traffic, from: start_ms, until: self.faults_until });
         }
         self.records_flights = rng.chance(1, 16);
         self.has_hasty_producer = self.has_partitions() && rng.chance(1, 2);
     }
 
     /// Draws the faults of DNS, and the renewal of certificates.
-    pub(super) fn sample_names_and_certificates(&mut self, rng: &mut Stream) {
+    pub(super) fn draw_dns_and_certificates(&mut self, rng: &mut Stream) {
         if rng.chance(1, 4) {
             self.slow_down_dns();
         }
@@ -98,7 +98,7 @@ impl Shape {
     }
 
     /// Draws the optional features of the nodes, and the programs that use them.
-    pub(super) fn sample_features(&mut self, rng: &mut Stream, kind: Kind, world: WorldKind) {
+    pub(super) fn draw_features(&mut self, rng: &mut Stream, kind: Kind, world: WorldKind) {
         let is_pure = world == WorldKind::Pure;
         self.has_custom_driver = is_pure && rng.chance(3, 4);
         self.lease_reads = rng.chance(2, 5) && !self.has_defaults;
@@ -107,8 +107,8 @@ impl Shape {
         self.backs_up = is_pure && rng.chance(1, 6);
         self.has_priorities = rng.chance(1, 5);
         self.is_monitored = true;
-        let has_joiner = matches!(kind, Kind::Short | Kind::Lasting | Kind::Long) && self.newcomers > 0;
-        self.adds_by_hand = has_joiner && rng.chance(1, 6);
+        let can_add_joiner = matches!(kind, Kind::Short | Kind::Lasting | Kind::Long) && self.newcomers > 0;
+        self.adds_by_hand = can_add_joiner && rng.chance(1, 6);
         if !self.is_large() {
             self.blunders = rng.chance(1, 8);
             self.explorers = *pick(rng, &[0, 1, 1, 2]);
@@ -123,17 +123,17 @@ impl Shape {
         let is_below_minimum = |(knob, min, _): &(Knob, u64, u64)| {
             self.knobs.get(knob).is_some_and(|value| u64::from(value.get()) < *min)
         };
-        KNOBS.into_iter().chain(RECORD_KNOBS).find(is_below_minimum).map(|(knob, min, _)| (knob, min))
+        KNOBS.into_iter().chain(PARTITION_KNOBS).find(is_below_minimum).map(|(knob, min, _)| (knob, min))
     }
 
     /// Lowers a random subset of the limits, in three of four runs.
     pub fn lower_limits(&mut self, rng: &mut Stream) {
-        let chance_in_tenths = *pick(rng, &[0, 3, 6, 8]);
+        let lowering_tenths = *pick(rng, &[0, 3, 6, 8]);
         if self.is_large() {
             return;
         }
         for (knob, min, max) in KNOBS {
-            let is_lowered = rng.chance(chance_in_tenths, 10);
+            let is_lowered = rng.chance(lowering_tenths, 10);
             let value = rng.between(min, max + 1);
             // Below feature level 4, a full session table ends sessions that are in use.
             let must_keep_default = knob == Knob::Sessions && self.has_upgrade();
@@ -141,10 +141,10 @@ impl Shape {
                 self.set_knob(knob, value);
             }
         }
-        if rng.chance(chance_in_tenths, 10) {
+        if rng.chance(lowering_tenths, 10) {
             self.snapshot_bytes = *pick(rng, &[20_000, 100_000]);
         }
-        if rng.chance(chance_in_tenths, 10) {
+        if rng.chance(lowering_tenths, 10) {
             let batch_bytes_max = self.record_bytes_max * 4;
             self.record_limits = Some(RecordLimits {
                 tail_bytes: *pick(rng, &[0, 2000, 50_000]),
@@ -154,11 +154,11 @@ impl Shape {
             });
         }
         // This limit is lowered half as often as the others.
-        if rng.chance(chance_in_tenths, 20) {
+        if rng.chance(lowering_tenths, 20) {
             self.retained_bytes = 2000;
         }
-        for (knob, min, max) in RECORD_KNOBS {
-            if self.has_partitions() && rng.chance(chance_in_tenths, 10) {
+        for (knob, min, max) in PARTITION_KNOBS {
+            if self.has_partitions() && rng.chance(lowering_tenths, 10) {
                 self.set_knob(knob, rng.between(min, max + 1));
             }
         }
@@ -178,25 +178,26 @@ impl Shape {
 
     /// Returns when this traffic resumes, if it pauses at the time `at_ms`. Both are in milliseconds.
     pub fn idle_until(&self, traffic: Traffic, at_ms: u64) -> Option<u64> {
-        let rest = self.rest?;
-        let is_resting = rest.traffic == traffic && (rest.from..rest.until).contains(&at_ms);
-        is_resting.then_some(rest.until)
+        let pause = self.rest?;
+        let is_paused = pause.traffic == traffic && (pause.from..pause.until).contains(&at_ms);
+        is_paused.then_some(pause.until)
     }
 
     /// Returns the seconds of the run in which the restricted programs get no new certificate, so that theirs expire.
     pub(crate) fn certificate_lapse(&self) -> Option<Range<u64>> {
-        let begins_ms = match self.trial {
+        let start_ms = match self.trial {
             Some(Trial::Lasting) => self.faults_until + self.service_bound(),
             Some(Trial::Graceful) => self.faults_until + 1000,
             None => self.faults_until.saturating_sub(5000) / 2,
         };
-        let first_second = begins_ms / 1000;
-        let do_certificates_expire = self.certificate_seconds > 0;
-        (self.suspends_access && do_certificates_expire).then_some(first_second..first_second + LAPSE_SECONDS)
+        let first_second = start_ms / 1000;
+        let has_expiring_certificates = self.certificate_seconds > 0;
+        (self.suspends_access && has_expiring_certificates)
+            .then_some(first_second..first_second + CERTIFICATE_LAPSE_SECONDS)
     }
 
     /// Applies the lowered limits to the settings of the replicas.
-    pub(super) fn limit_records(&self, settings: replicas::Settings) -> replicas::Settings {
+    pub(super) fn apply_record_limits(&self, settings: replicas::Settings) -> replicas::Settings {
         let Some(limits) = self.record_limits else { return settings };
         replicas::Settings {
             tail_bytes: to_usize(limits.tail_bytes),

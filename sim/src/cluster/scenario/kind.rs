@@ -107,12 +107,12 @@ impl Kind {
         }
         // The multiples of the golden ratio, without their whole parts, are spread evenly. So each kind is spread evenly
         // over any range of seeds, and over the shards of a sweep.
-        const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
+        const GOLDEN_RATIO_FRACTION: u64 = 0x9E37_79B9_7F4A_7C15;
         // The fraction has 32 bits, and is scaled to a position below `1000 * VARIANT_COUNT`.
-        let fraction = seed.wrapping_mul(GOLDEN_RATIO) >> 32;
+        let fraction = seed.wrapping_mul(GOLDEN_RATIO_FRACTION) >> 32;
         let mut position = (fraction * 1000 * VARIANT_COUNT) >> 32;
-        let kinds: &[(Kind, u64)] = if world == WorldKind::Pure { &PURE_WEIGHTS } else { &TURMOIL_WEIGHTS };
-        for (kind, weight) in kinds {
+        let weights: &[(Kind, u64)] = if world == WorldKind::Pure { &PURE_WEIGHTS } else { &TURMOIL_WEIGHTS };
+        for (kind, weight) in weights {
             if position < weight * VARIANT_COUNT {
                 return (*kind, position / weight);
             }

@@ -83,17 +83,17 @@ impl Scenario {
     pub fn draw_sized(
         seed: u64,
         world: WorldKind,
-        nodes: Option<u64>,
+        node_count: Option<u64>,
         excluded_kinds: &BTreeSet<FaultKind>,
     ) -> Scenario {
         assert!(
-            nodes.is_none_or(|nodes| (1..=Scenario::nodes_max(world)).contains(&nodes)),
-            "{nodes:?} nodes"
+            node_count.is_none_or(|node_count| (1..=Scenario::nodes_max(world)).contains(&node_count)),
+            "{node_count:?} nodes"
         );
         let (kind, variant) = Kind::of(seed, world);
-        let mut scenario = Scenario::of_kind(seed, world, kind, variant, nodes, excluded_kinds);
-        if nodes.is_some_and(|nodes| nodes != scenario.shape.nodes) {
-            scenario = Scenario::of_kind(seed, world, Kind::Short, variant, nodes, excluded_kinds);
+        let mut scenario = Scenario::draw_of_kind(seed, world, kind, variant, node_count, excluded_kinds);
+        if node_count.is_some_and(|node_count| node_count != scenario.shape.nodes) {
+            scenario = Scenario::draw_of_kind(seed, world, Kind::Short, variant, node_count, excluded_kinds);
         }
         scenario.faults.retain(|window| !excluded_kinds.contains(&window.fault.kind()));
         scenario
@@ -106,21 +106,21 @@ impl Scenario {
     }
 
     /// Draws the shape and the faults. Each aspect has its own random stream, whose name must not change.
-    fn of_kind(
+    fn draw_of_kind(
         seed: u64,
         world: WorldKind,
         kind: Kind,
         variant: u64,
-        nodes: Option<u64>,
+        node_count: Option<u64>,
         excluded_kinds: &BTreeSet<FaultKind>,
     ) -> Scenario {
         let root_seed = Seed::new(seed).child("scenario", 0);
         let scale = Scale::draw(kind, &mut root_seed.stream("scale", 0));
-        let mut shape = Shape::draw(&mut root_seed.stream("shape", 0), scale, nodes);
+        let mut shape = Shape::draw(&mut root_seed.stream("shape", 0), scale, node_count);
         shape.adapt_to(kind, variant, scale);
         // Only the turmoil world has DNS lookups.
         if world == WorldKind::Turmoil {
-            shape.sample_names_and_certificates(&mut root_seed.stream("hosts", 0));
+            shape.draw_dns_and_certificates(&mut root_seed.stream("hosts", 0));
         }
         if kind == Kind::Large {
             shape.enlarge(variant, &mut root_seed.stream("size", 0));
@@ -135,19 +135,31 @@ impl Scenario {
         } else {
             shape.lower_limits(&mut root_seed.stream("limits", 0));
         }
-        let mut faults = faults::plan(root_seed.stream("fault plan", 0), world, &shape, excluded_kinds);
+        let mut faults = faults::draw_plan(root_seed.stream("fault plan", 0), world, &shape, excluded_kinds);
         let rng = &mut root_seed.stream("operation", 0);
         match kind {
             Kind::Operation => faults::add_operation(variant, rng, world, &mut shape, &mut faults),
             Kind::Maintenance => faults::add_maintenance(variant, rng, world, &mut shape, &mut faults),
-            Kind::Everything => faults::add_everything(rng, world, &mut shape, &mut faults),
+            Kind::Everything => faults::add_combined_operations(rng, world, &mut shape, &mut faults),
             Kind::Short | Kind::Lasting | Kind::Graceful | Kind::Long | Kind::Redb | Kind::Large => {}
         }
-        shape.sample_features(&mut root_seed.stream("features", 0), kind, world);
-        faults::add_machine(kind, &mut root_seed.stream("state machine", 0), world, &mut shape, &mut faults);
+        shape.draw_features(&mut root_seed.stream("features", 0), kind, world);
+        faults::add_state_machine_faults(
+            kind,
+            &mut root_seed.stream("state machine", 0),
+            world,
+            &mut shape,
+            &mut faults,
+        );
         faults::add_database(kind, &mut root_seed.stream("database", 0), world, &mut shape, &mut faults);
-        faults::add_scarcity(kind, &mut root_seed.stream("scarcity", 0), world, &mut shape, &mut faults);
-        faults::add_trial(kind, root_seed, world, &mut shape, &mut faults);
+        faults::add_space_limits_and_fetches(
+            kind,
+            &mut root_seed.stream("scarcity", 0),
+            world,
+            &mut shape,
+            &mut faults,
+        );
+        faults::finish_plan(kind, root_seed, world, &mut shape, &mut faults);
         shape.has_embedder = match shape.trial {
             Some(Trial::Graceful) => true,
             // The client of a faulty node need not be served.
@@ -166,14 +178,15 @@ impl Scenario {
     /// takes a few simulated seconds and ends with its faults, so [`Rule::Liveness`](crate::cluster::checkers::Rule::Liveness) must
     /// be ignored.
     pub fn of_tape(tape: &[u8]) -> Scenario {
-        let (seed_bytes, rest) = tape.split_at(tape.len().min(2));
-        let (shape_bytes, fault_bytes) = rest.split_at(rest.len().min(16));
+        let (seed_bytes, remaining_bytes) = tape.split_at(tape.len().min(2));
+        let (shape_bytes, fault_bytes) = remaining_bytes.split_at(remaining_bytes.len().min(16));
         let seed = seed_bytes.iter().fold(0, |seed, byte| seed << 8 | u64::from(*byte));
         let root_seed = Seed::new(seed).child("scenario", 0);
         // A stream `behind` some bytes takes its first draws from them.
         let mut shape = Shape::draw_for_fuzzer(&mut root_seed.stream("shape", 0).behind(shape_bytes));
         shape.lower_limits(&mut root_seed.stream("limits", 0));
-        let faults = faults::of_tape(root_seed.stream("fault plan", 0).behind(fault_bytes), &shape);
+        let faults =
+            faults::draw_plan_from_tape(root_seed.stream("fault plan", 0).behind(fault_bytes), &shape);
         Scenario { format: SCENARIO_FORMAT, seed, world: WorldKind::Pure, shape, faults }
     }
 
@@ -238,12 +251,12 @@ impl Scenario {
         if let Some((knob, min)) = shape.knob_below_minimum() {
             return invalid(format!("the knob {knob:?} must be at least {min}"));
         }
-        let ranges = [shape.think, shape.message_micros, shape.write_micros];
-        if let Some((low, high)) = ranges.into_iter().find(|(low, high)| low >= high) {
+        let time_ranges = [shape.think, shape.message_micros, shape.write_micros];
+        if let Some((low, high)) = time_ranges.into_iter().find(|(low, high)| low >= high) {
             return invalid(format!("the range from {low} to {high} is empty"));
         }
-        let phases = [shape.faults_until, shape.quorum_until, shape.work_until, shape.ends];
-        if !phases.is_sorted() {
+        let phase_ends = [shape.faults_until, shape.quorum_until, shape.work_until, shape.ends];
+        if !phase_ends.is_sorted() {
             return invalid("faults_until, quorum_until, work_until and ends must not decrease".to_owned());
         }
         let positive_values =
@@ -257,7 +270,7 @@ impl Scenario {
     fn check_upper_limits(&self) -> Result<(), ScenarioError> {
         let shape = &self.shape;
         let (_, think_max) = shape.think;
-        let times = [
+        let times_ms = [
             shape.replace_after,
             shape.election_max,
             shape.patience,
@@ -266,7 +279,7 @@ impl Scenario {
             shape.distance,
             shape.ends,
         ];
-        if times.into_iter().any(|time| time > TIME_MAX_MS) {
+        if times_ms.into_iter().any(|time_ms| time_ms > TIME_MAX_MS) {
             return invalid(format!("a time in the shape is longer than {TIME_MAX_MS} ms"));
         }
         let delays = [shape.message_micros, shape.write_micros];
@@ -314,7 +327,7 @@ impl Scenario {
             if shape.trial == Some(Trial::Graceful) && !kind.is_graceful() {
                 return invalid(format!("fault {}: a graceful trial has no {kind}", window.id));
             }
-            if self.shape.lease_reads && !is_safe_for_leases(&window.fault) {
+            if self.shape.lease_reads && !is_safe_for_read_leases(&window.fault) {
                 return invalid(format!("fault {}: leases for reads need a steadier clock", window.id));
             }
             let removed_count = if let Fault::JointRemoval { nodes } = &window.fault {
@@ -344,11 +357,11 @@ fn limit_clock_faults(faults: &mut Vec<Window>) {
             *ppm /= 10;
         }
     }
-    faults.retain(|window| is_safe_for_leases(&window.fault));
+    faults.retain(|window| is_safe_for_read_leases(&window.fault));
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults leave clocks alone")]
-fn is_safe_for_leases(fault: &Fault) -> bool {
+fn is_safe_for_read_leases(fault: &Fault) -> bool {
     match fault {
         Fault::ClockJump { .. } => false,
         Fault::ClockDrift { ppm, .. } => ppm.abs() <= LEASE_DRIFT_PPM_MAX,
@@ -405,7 +418,7 @@ mod tests {
             scenarios.into_iter().partition(|scenario| scenario.shape.lease_reads);
         assert!((15..50).contains(&with.len()), "{} of 100", with.len());
         let is_safe =
-            |scenario: &Scenario| scenario.faults.iter().all(|window| is_safe_for_leases(&window.fault));
+            |scenario: &Scenario| scenario.faults.iter().all(|window| is_safe_for_read_leases(&window.fault));
         assert!(with.iter().all(is_safe));
         let unsafe_one = excluded_kinds.into_iter().find(|scenario| !is_safe(scenario));
         let mut scenario = unsafe_one.expect("other clocks jump and drift");

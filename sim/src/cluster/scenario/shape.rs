@@ -24,7 +24,7 @@ use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::swim;
 use serde::{Deserialize, Serialize};
 
-use super::conditions::{OnDisk, Program, RecordLimits, Rest, Trial};
+use super::conditions::{OnDisk, Program, RecordLimits, Trial, WorkloadPause};
 use super::kind::{Kind, Scale, VARIANT_COUNT};
 pub use crate::kit::faults::NODES_MAX_LARGE;
 use crate::kit::faults::{Host, NetworkFaults};
@@ -219,7 +219,7 @@ pub struct Shape {
     pub retained_bytes: u64,
     /// A period in which a part of the workload pauses.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub rest: Option<Rest>,
+    pub rest: Option<WorkloadPause>,
     /// The internal limits of the library that this run lowers, and their values.
     #[serde(default, skip_serializing_if = "is_default")]
     pub knobs: BTreeMap<Knob, NonZeroU16>,
@@ -773,7 +773,7 @@ impl Shape {
             partitioning.settings = self.controller_settings();
             partitioning.replicas = self.replica_settings();
         }
-        partitioning.replicas = self.limit_records(partitioning.replicas);
+        partitioning.replicas = self.apply_record_limits(partitioning.replicas);
         Some(partitioning)
     }
 

@@ -40,19 +40,21 @@ pub(crate) fn is_first_page_of(page: &Page, entries: &[(Bytes, Entry)]) -> bool 
 }
 
 /// Checks that an answer equals that of the model, apart from paging.
-pub(crate) fn matches_model(found: &Transacted, expected: &Transacted) -> bool {
+pub(crate) fn matches_model(actual: &Transacted, expected: &Transacted) -> bool {
     let is_same = |pair| match pair {
-        (Outcome::Scanned(found), Outcome::Scanned(full_page)) => {
-            found == full_page || (found.at == full_page.at && is_first_page_of(&found, &full_page.entries))
+        (Outcome::Scanned(actual), Outcome::Scanned(full_page)) => {
+            actual == full_page
+                || (actual.at == full_page.at && is_first_page_of(&actual, &full_page.entries))
         }
-        (found, expected) => found == expected,
+        (actual, expected) => actual == expected,
     };
-    (found.is_met, found.at, found.outcomes.len()) == (expected.is_met, expected.at, expected.outcomes.len())
-        && found.outcomes.iter().cloned().zip(expected.outcomes.iter().cloned()).all(is_same)
+    (actual.is_met, actual.at, actual.outcomes.len())
+        == (expected.is_met, expected.at, expected.outcomes.len())
+        && actual.outcomes.iter().cloned().zip(expected.outcomes.iter().cloned()).all(is_same)
 }
 
 /// Returns whether a node has called a transaction malformed. Release 0.1.0 does so, because it has no transactions.
-pub(super) fn is_answer_of_first_release(answer: &[u8]) -> bool {
+pub(super) fn is_malformed_answer(answer: &[u8]) -> bool {
     matches!(Answer::decode(answer), Ok(Answer::Malformed))
 }
 
@@ -67,27 +69,27 @@ impl Transactions {
     }
 
     /// Executes a transaction.
-    pub fn execute(&mut self, applied: Applied, transaction: Transaction) {
+    pub fn execute(&mut self, context: Applied, transaction: Transaction) {
         let first_operation = transaction.then.first().cloned();
-        let answer = self.model.transact(applied, transaction);
+        let answer = self.model.transact(context, transaction);
         // A transaction on accounts must be executed only once. A refused one does not count, since its client may repeat it.
         if answer.is_ok()
             && let Some(Operation::Put { key, value, .. }) = first_operation
             && is_account_key(&key)
         {
-            self.account_transaction_indexes.entry(value).or_default().push(applied.at);
+            self.account_transaction_indexes.entry(value).or_default().push(context.at);
         }
-        self.model_answers.insert(applied.at, answer);
+        self.model_answers.insert(context.at, answer);
     }
 
     /// Executes a plain command.
-    pub fn execute_plain(&mut self, applied: Applied, command: Command) {
-        self.model.execute(applied, command);
+    pub fn execute_single_key_command(&mut self, context: Applied, command: Command) {
+        self.model.execute(context, command);
     }
 
     /// Deletes the keys of a session that ends at an index.
-    pub fn on_session_end(&mut self, at: LogIndex, session: LogIndex) {
-        self.model.on_session_end(at, session);
+    pub fn on_session_end(&mut self, index: LogIndex, session: LogIndex) {
+        self.model.on_session_end(index, session);
     }
 
     /// Keeps the keys, but expects no answer to the transactions so far.
@@ -101,8 +103,8 @@ impl Transactions {
     }
 
     /// Records the answer of a state machine to the transaction at an index.
-    pub fn record_answer(&mut self, at: LogIndex, answer: &Bytes) {
-        self.machine_answers.entry(at).or_insert_with(|| answer.clone());
+    pub fn record_answer(&mut self, index: LogIndex, answer: &Bytes) {
+        self.machine_answers.entry(index).or_insert_with(|| answer.clone());
     }
 
     /// Records the answer that a client got to a transaction.
@@ -123,9 +125,9 @@ impl Transactions {
             .count()
     }
 
-    /// Checks all answers. The log was read up to `last_read_index`, and some state machine has applied it up to `applied`.
-    pub fn check(&self, last_read_index: LogIndex, applied: LogIndex) -> Verdict {
-        self.check_answers(last_read_index, applied)?;
+    /// Checks all answers. The log was read up to `last_read_index`, and some state machine has applied it up to `applied_index`.
+    pub fn check(&self, last_read_index: LogIndex, applied_index: LogIndex) -> Verdict {
+        self.check_answers(last_read_index, applied_index)?;
         if let Some(indexes) = self.account_transaction_indexes.values().find(|indexes| indexes.len() > 1) {
             return broken(
                 Rule::Transactions,
@@ -135,16 +137,16 @@ impl Transactions {
         Ok(())
     }
 
-    fn check_answers(&self, last_read_index: LogIndex, applied: LogIndex) -> Verdict {
+    fn check_answers(&self, last_read_index: LogIndex, applied_index: LogIndex) -> Verdict {
         for (at, answer) in self.machine_answers.range(..=last_read_index) {
-            let is_reported_malformed = is_answer_of_first_release(answer);
+            let is_reported_malformed = is_malformed_answer(answer);
             // `None` if the answer is neither a result nor a refusal of a transaction.
             let answer = decode_answer::<Transacted>(answer).ok();
             let expected = self.model_answers.get(at);
             let matches_log = match (&answer, expected) {
                 (None, Some(Err(refusal))) => is_reported_malformed && is_refused_for_feature_level(refusal),
-                (Some(Ok(found)), Some(Ok(expected))) => matches_model(found, expected),
-                (found, expected) => found.as_ref() == expected,
+                (Some(Ok(actual)), Some(Ok(expected))) => matches_model(actual, expected),
+                (actual, expected) => actual.as_ref() == expected,
             };
             if !matches_log {
                 let description = format!(
@@ -153,7 +155,7 @@ impl Transactions {
                 return broken(Rule::Transactions, description);
             }
         }
-        let mut expected_answers = self.model_answers.range(..=last_read_index.min(applied));
+        let mut expected_answers = self.model_answers.range(..=last_read_index.min(applied_index));
         if let Some((at, _)) = expected_answers.find(|(at, _)| !self.machine_answers.contains_key(*at)) {
             return broken(Rule::Transactions, format!("the transaction at index {at} was not executed"));
         }

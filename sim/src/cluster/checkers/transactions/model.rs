@@ -39,14 +39,14 @@ pub(crate) struct Model {
 
 impl Model {
     /// Executes a plain command.
-    pub(crate) fn execute(&mut self, applied: Applied, command: Command) {
-        self.level = applied.level;
+    pub(crate) fn execute(&mut self, context: Applied, command: Command) {
+        self.level = context.level;
         match command {
-            Command::Put { key, value } => self.put_without_session(applied, key, value),
+            Command::Put { key, value } => self.put_without_session(context, key, value),
             Command::CompareAndSet { key, expected, value }
                 if self.entry(&key).map(|entry| &entry.value) == expected.as_ref() =>
             {
-                self.put_without_session(applied, key, value);
+                self.put_without_session(context, key, value);
             }
             Command::CompareAndSet { .. } | Command::Get { .. } => {}
         }
@@ -54,34 +54,34 @@ impl Model {
 
     pub(crate) fn transact(
         &mut self,
-        applied: Applied,
+        context: Applied,
         transaction: Transaction,
     ) -> Result<Transacted, Refusal> {
-        self.level = applied.level;
-        let has_versions = transaction.conditions.iter().any(|(_, test)| matches!(test, Test::Version(_)));
+        self.level = context.level;
+        let tests_versions = transaction.conditions.iter().any(|(_, test)| matches!(test, Test::Version(_)));
         if self.level < TRANSACTIONS {
             return Err(Refusal::FeatureLevel { level: self.level });
-        } else if self.level < SYSTEM_KEYS && has_versions {
+        } else if self.level < SYSTEM_KEYS && tests_versions {
             return Err(Refusal::Malformed);
         } else if transaction.then.len() > OPERATIONS_MAX {
             return Err(Refusal::TooManyOperations);
         }
         let is_met = self.is_met(&transaction);
         let operations = if is_met { transaction.then } else { transaction.otherwise };
-        self.check_limits(applied.session, &operations)?;
+        self.check_limits(context.session, &operations)?;
         if self.first.is_none() {
-            self.first = Some(applied);
+            self.first = Some(context);
         }
         let outcomes =
-            operations.into_iter().map(|operation| self.apply_operation(applied, operation)).collect();
-        Ok(Transacted { is_met, at: applied.at, outcomes })
+            operations.into_iter().map(|operation| self.apply_operation(context, operation)).collect();
+        Ok(Transacted { is_met, at: context.at, outcomes })
     }
 
     /// Deletes the keys of a session that ends at an index.
-    pub(crate) fn on_session_end(&mut self, at: LogIndex, session: LogIndex) {
-        let held_keys: Vec<Bytes> = self.held_by(session).cloned().collect();
-        for key in held_keys {
-            self.set(at, key, None);
+    pub(crate) fn on_session_end(&mut self, index: LogIndex, session: LogIndex) {
+        let ephemeral_keys: Vec<Bytes> = self.ephemeral_keys_of(session).cloned().collect();
+        for key in ephemeral_keys {
+            self.replace_entry(index, key, None);
         }
     }
 
@@ -90,15 +90,15 @@ impl Model {
     }
 
     /// Returns the keys that belong to a session, and are deleted when it ends.
-    fn held_by(&self, session: LogIndex) -> impl Iterator<Item = &Bytes> {
+    fn ephemeral_keys_of(&self, session: LogIndex) -> impl Iterator<Item = &Bytes> {
         self.keys.iter().filter(move |(_, (entry, _))| entry.session == Some(session)).map(|(key, _)| key)
     }
 
     /// Checks that a range includes a key. A range that begins before the system keys excludes them.
     pub(crate) fn covers(&self, range: &Range, key: &[u8]) -> bool {
         // `rivven.` sorts just before the prefix of the system keys.
-        let skips_system = self.level >= SYSTEM_KEYS && range.contains(b"rivven.");
-        range.contains(key) && !(skips_system && key.starts_with(SYSTEM_PREFIX.as_bytes()))
+        let excludes_system_keys = self.level >= SYSTEM_KEYS && range.contains(b"rivven.");
+        range.contains(key) && !(excludes_system_keys && key.starts_with(SYSTEM_PREFIX.as_bytes()))
     }
 
     pub(crate) fn keys_in(&self, range: &Range) -> impl Iterator<Item = (&Bytes, &Entry)> {
@@ -106,7 +106,7 @@ impl Model {
     }
 
     fn is_met(&self, transaction: &Transaction) -> bool {
-        transaction.conditions.iter().all(|(key, test)| self.meets(key, test))
+        transaction.conditions.iter().all(|(key, test)| self.condition_holds(key, test))
     }
 
     /// Returns the operations that a transaction would execute.
@@ -114,15 +114,15 @@ impl Model {
         if self.is_met(transaction) { &transaction.then } else { &transaction.otherwise }
     }
 
-    fn meets(&self, key: &Bytes, test: &Test) -> bool {
+    fn condition_holds(&self, key: &Bytes, test: &Test) -> bool {
         let entry = self.entry(key);
         match test {
             Test::Absent => entry.is_none(),
             Test::Present => entry.is_some(),
             Test::Value(value) => entry.is_some_and(|entry| entry.value == *value),
-            Test::CreatedAt(at) => entry.is_some_and(|entry| entry.created == *at),
-            Test::ModifiedAt(at) => entry.is_some_and(|entry| entry.modified == *at),
-            Test::UnchangedAfter(at) => entry.is_none_or(|entry| entry.modified <= *at),
+            Test::CreatedAt(index) => entry.is_some_and(|entry| entry.created == *index),
+            Test::ModifiedAt(index) => entry.is_some_and(|entry| entry.modified == *index),
+            Test::UnchangedAfter(index) => entry.is_none_or(|entry| entry.modified <= *index),
             Test::Version(version) => self.keys.get(key).map_or(0, |(_, version)| *version) == *version,
             _ => unreachable!("no simulated client uses another condition"),
         }
@@ -130,13 +130,13 @@ impl Model {
 
     /// Checks the number of keys that the operations would delete, and that their session would hold.
     fn check_limits(&self, session: Option<LogIndex>, operations: &[Operation]) -> Result<(), Refusal> {
-        let mut newly_held_count = 0;
+        let mut new_ephemeral_count = 0;
         let mut deleted_count = 0;
         for operation in operations {
             if let Operation::Put { key, is_held: true, .. } = operation {
                 let session = session.ok_or(Refusal::NoSession)?;
                 if self.entry(key).is_none_or(|entry| entry.session != Some(session)) {
-                    newly_held_count += 1;
+                    new_ephemeral_count += 1;
                 }
             } else if let Operation::Delete(range) = operation {
                 deleted_count += self.keys_in(range).count();
@@ -146,65 +146,72 @@ impl Model {
             }
         }
         let is_session_full = |session| {
-            newly_held_count > 0
-                && self.held_by(session).count() + newly_held_count > Knob::SessionKeys.or(HELD_MAX)
+            new_ephemeral_count > 0
+                && self.ephemeral_keys_of(session).count() + new_ephemeral_count
+                    > Knob::SessionKeys.or(HELD_MAX)
         };
         if session.is_some_and(is_session_full) { Err(Refusal::SessionFull) } else { Ok(()) }
     }
 
-    fn apply_operation(&mut self, applied: Applied, operation: Operation) -> Outcome {
+    fn apply_operation(&mut self, context: Applied, operation: Operation) -> Outcome {
         match operation {
-            Operation::Put { key, value, is_held } => Outcome::Put(self.put(applied, key, value, is_held)),
+            Operation::Put { key, value, is_held: is_ephemeral } => {
+                Outcome::Put(self.put(context, key, value, is_ephemeral))
+            }
             Operation::Delete(range) => {
                 let keys: Vec<Bytes> = self.keys_in(&range).map(|(key, _)| key.clone()).collect();
                 let count = keys.len();
                 for key in keys {
-                    self.set(applied.at, key, None);
+                    self.replace_entry(context.at, key, None);
                 }
                 Outcome::Deleted(to_u64(count))
             }
             Operation::Scan(scan) => {
                 let entries =
                     self.keys_in(&scan.range).map(|(key, entry)| (key.clone(), entry.clone())).collect();
-                Outcome::Scanned(Page { entries, at: applied.at, next: None })
+                Outcome::Scanned(Page { entries, at: context.at, next: None })
             }
             _ => unreachable!("no simulated client uses another operation"),
         }
     }
 
-    fn put_without_session(&mut self, applied: Applied, key: Bytes, value: Bytes) {
-        let is_held = false;
-        self.put(applied, key, value, is_held);
+    fn put_without_session(&mut self, context: Applied, key: Bytes, value: Bytes) {
+        let is_ephemeral = false;
+        self.put(context, key, value, is_ephemeral);
     }
 
-    /// Writes a key, which belongs to the session if `is_held`. Returns its previous entry.
-    fn put(&mut self, applied: Applied, key: Bytes, value: Bytes, is_held: bool) -> Option<Entry> {
+    /// Writes a key, which belongs to the session if `is_ephemeral`. Returns its previous entry.
+    fn put(&mut self, context: Applied, key: Bytes, value: Bytes, is_ephemeral: bool) -> Option<Entry> {
         // From this feature level on, an entry always has the log indexes of its creation and its last change. At earlier levels,
         // they are zero until the first transaction.
         let has_indexes = self.level >= INDEXES;
-        let modified = if has_indexes || self.first.is_some() { applied.at } else { LogIndex::default() };
-        let before = self.entry(&key);
+        let modified = if has_indexes || self.first.is_some() { context.at } else { LogIndex::default() };
+        let previous_entry = self.entry(&key);
         // A system key, such as that of a lock, stays with its session even if another one writes it.
         let keeps_owner = has_indexes && key.starts_with(SYSTEM_PREFIX.as_bytes());
-        let session = match before.and_then(|entry| entry.session) {
+        let session = match previous_entry.and_then(|entry| entry.session) {
             Some(owner) if keeps_owner => Some(owner),
-            _ if is_held => applied.session,
+            _ if is_ephemeral => context.session,
             _ => None,
         };
-        let entry =
-            Entry { value, created: before.map_or(modified, |entry| entry.created), modified, session };
-        self.set(applied.at, key, Some(entry))
+        let entry = Entry {
+            value,
+            created: previous_entry.map_or(modified, |entry| entry.created),
+            modified,
+            session,
+        };
+        self.replace_entry(context.at, key, Some(entry))
     }
 
     /// Replaces or deletes the entry of a key, and records the change. Returns the previous entry.
-    fn set(&mut self, at: LogIndex, key: Bytes, after: Option<Entry>) -> Option<Entry> {
+    fn replace_entry(&mut self, index: LogIndex, key: Bytes, after: Option<Entry>) -> Option<Entry> {
         let (before, version) = self.keys.remove(&key).unzip();
         // Versions are counted only from this feature level on.
         let previous_version = if self.level >= SYSTEM_KEYS { version.unwrap_or_default() } else { 0 };
         if let Some(entry) = &after {
             self.keys.insert(key.clone(), (entry.clone(), previous_version + 1));
         }
-        self.changes.push(Change { at, key, before: before.clone(), after });
+        self.changes.push(Change { at: index, key, before: before.clone(), after });
         before
     }
 }

@@ -15,14 +15,14 @@ use crate::kit::linearizability::Undecided;
 use crate::kit::rule::Rule;
 
 /// One run in this many also searches for a linearization of each register.
-const LINEARIZABILITY_SAMPLING: u64 = 8;
+const RUNS_PER_LINEARIZATION_SEARCH: u64 = 8;
 
 impl Checkers {
     /// Records what a client of the coordination workload has learned.
     pub fn on_observation(&mut self, observation: Observation) {
         let verdict = match &observation {
-            Observation::Watched(watched) => self.after_loss.check_watch(watched),
-            Observation::Executed { session, at } => self.after_loss.check_session(*session, *at),
+            Observation::Watched(response) => self.clients_after_recovery.check_watch(response),
+            Observation::Executed { session, at } => self.clients_after_recovery.check_session(*session, *at),
             Observation::Transacted(_)
             | Observation::Compacted { .. }
             | Observation::LeaseReliance { .. }
@@ -41,7 +41,7 @@ impl Checkers {
         app: &A,
         Scenario { seed, shape, .. }: &Scenario,
         history: &History,
-        marks: &mut Coverage,
+        coverage: &mut Coverage,
     ) -> Result<(), Undecided> {
         let completed_count = history.counts().done;
         self.count_checks(Rule::Acknowledged, completed_count);
@@ -50,17 +50,17 @@ impl Checkers {
         self.record_verdict(oracle::check(app, history, &self.applied_commands));
         self.check_liveness(shape, history);
         self.check_claims();
-        self.count_at_end();
+        self.count_final_checks();
         self.record_verdict(self.records.check_unwritten());
-        self.check_coordination(shape);
+        self.check_coordination_workload(shape);
         let changes = self.coordination.as_ref().map(Coordination::changes).unwrap_or_default();
         self.record_verdict(self.groups.check_revocations(changes, &self.records));
         if let Some(coordination) = &self.coordination {
             for (mark, count) in coordination.marks() {
-                marks.hit_many(mark, count);
+                coverage.hit_many(mark, count);
             }
         }
-        if !seed.is_multiple_of(LINEARIZABILITY_SAMPLING) {
+        if !seed.is_multiple_of(RUNS_PER_LINEARIZATION_SEARCH) {
             return Ok(());
         }
         let verdict = match self.forced_recovery_at.map(|at| saturating_u64(at.as_nanos())) {
@@ -75,12 +75,12 @@ impl Checkers {
     }
 
     /// Checks the rules of the coordination workload, if the run has one.
-    fn check_coordination(&mut self, shape: &Shape) {
+    fn check_coordination_workload(&mut self, shape: &Shape) {
         let Some(coordination) = &self.coordination else { return };
         let mut try_excuse = |lifetime, ended_at| {
             let is_distorted = self.uneven_clocks.may_distort(lifetime, ended_at);
             if is_distorted {
-                self.tally.exempt(Exemption::UnevenClocks);
+                self.tally.count_exemption(Exemption::UnevenClocks);
             }
             is_distorted
         };
@@ -90,7 +90,7 @@ impl Checkers {
     }
 
     /// Counts the checks and the exemptions that are known only at the end of a run.
-    fn count_at_end(&mut self) {
+    fn count_final_checks(&mut self) {
         if let Some(coordination) = &self.coordination {
             match coordination.observation_counts_by_rule() {
                 Some(counts) => {

@@ -19,7 +19,7 @@ impl Checkers {
         }
         self.committed.on_disk_wiped(node);
         self.durable_promises.on_disk_wiped(node);
-        self.stored.on_disk_wiped(node);
+        self.stored_state.on_disk_wiped(node);
         self.records.on_disk_wiped(node);
     }
 
@@ -90,13 +90,13 @@ impl Checkers {
     /// Records one more damage of the disk of `node`.
     pub fn on_damage(&mut self, node: u64) {
         self.mark_damaged(node);
-        self.stored.on_damage(node);
+        self.stored_state.on_damage(node);
     }
 
     /// Records that the disk of `node` was replaced by an older copy.
     pub fn on_disk_reverted(&mut self, node: u64) {
         self.mark_damaged(node);
-        self.stored.on_disk_reverted(node);
+        self.stored_state.on_disk_reverted(node);
         self.stop_checking(Exemption::RevertedDisk);
     }
 
@@ -118,7 +118,7 @@ impl Checkers {
         if self.latest_leader.node == node {
             self.cluster_time.forget_terms_after(durable.hard_state.term);
         }
-        self.conservation.on_start(node);
+        self.request_replies.on_start(node);
         self.access.on_start(node);
         self.fencing_tokens.on_start(node);
         self.steps.on_start(node);
@@ -141,7 +141,7 @@ impl Checkers {
         // A store may overlook that it has lost some data. But it must notice that all data is gone.
         let has_lost_everything = *durable == Durable::default() && self.durable_promises.is_member(node);
         let durability_verdict = self.durable_promises.on_start(node, durable);
-        let stored_verdict = self.stored.on_start(node, durable, durability_verdict.is_ok());
+        let stored_verdict = self.stored_state.on_start(node, durable, durability_verdict.is_ok());
         self.count_check_if(Rule::Stored, durable.snapshot.is_some());
         if durability_verdict.is_err() && self.damaged_nodes.contains(&node) && !has_lost_everything {
             // The store could not detect this: its newest blocks were misdirected or damaged.
@@ -153,7 +153,7 @@ impl Checkers {
         self.formation.record_state(node, &durable.standing);
         let verdict = self.log_matching.on_start(node, durable);
         self.record_verdict(verdict);
-        self.monotone.on_start(node);
+        self.monotonicity.on_start(node);
         self.append_only.on_start(node);
         self.gossip.on_start(node);
         self.metadata.on_start(node);

@@ -14,15 +14,15 @@ use crate::cluster::checkers::{Checkers, Exemption, InjectedDivergence, resource
 use crate::kit::rule::Rule;
 
 /// Most runs check only the snapshots whose index is a multiple of this.
-const SNAPSHOT_SAMPLING: u64 = 4;
+const SNAPSHOT_SAMPLE_INTERVAL: u64 = 4;
 
 impl Checkers {
     /// Checks the commands that `node` has applied.
-    pub fn on_execute(&mut self, app: &impl Describe, node: u64, executed: &[Executed]) {
+    pub fn on_execute(&mut self, app: &impl Describe, node: u64, executed_commands: &[Executed]) {
         if self.one_cluster.is_foreign(node) {
             return;
         }
-        for command in executed {
+        for command in executed_commands {
             let verdict = self.applied_commands.on_apply(app, node, command);
             self.record_check(Rule::StateMachineSafety, verdict);
             if let Some(coordination) = &mut self.coordination {
@@ -48,8 +48,8 @@ impl Checkers {
         if !self.one_cluster.is_foreign(node)
             && let Some(coordination) = &mut self.coordination
         {
-            for end in session_ends.iter() {
-                coordination.on_session_end(*end);
+            for session_end in session_ends.iter() {
+                coordination.on_session_end(*session_end);
             }
         }
     }
@@ -61,23 +61,23 @@ impl Checkers {
 
     /// Checks that a snapshot that `node` saves can be decoded without loss. Most runs check only a sample.
     pub fn on_snapshot_save(&mut self, app: &impl Application, node: u64, snapshot: &Snapshot) {
-        let is_checked =
-            self.expects_unreadable_state || snapshot.at.index.value().is_multiple_of(SNAPSHOT_SAMPLING);
+        let is_checked = self.expects_unreadable_state
+            || snapshot.at.index.value().is_multiple_of(SNAPSHOT_SAMPLE_INTERVAL);
         if !is_checked {
             return;
         }
-        let Ok((cluster_state, machine_state)) = ClusterState::restore(&snapshot.state) else { return };
+        let Ok((cluster_state, machine_bytes)) = ClusterState::restore(&snapshot.state) else { return };
         if self.features.supports_latest_level(node)
-            && cluster_state.snapshot(machine_state) != snapshot.state
+            && cluster_state.snapshot(machine_bytes) != snapshot.state
         {
             self.record_violation(
                 Rule::Stored,
                 format!("node {node} saves a snapshot of which a restore loses a part"),
             );
         }
-        let cluster_part = &snapshot.state[..snapshot.state.len() - machine_state.len()];
+        let cluster_bytes = &snapshot.state[..snapshot.state.len() - machine_bytes.len()];
         if cluster_state.metadata().feature_level() < SYSTEM_KEYS
-            && !cluster_part.ends_with(&cluster_state.metadata_snapshot())
+            && !cluster_bytes.ends_with(&cluster_state.metadata_snapshot())
         {
             self.record_violation(
                 Rule::Features,
@@ -92,7 +92,7 @@ impl Checkers {
         let mut machine = app.machine_of(app.releases());
         // A state on disk restores a snapshot only after a node has asked for it.
         let _ = machine.stored();
-        if let Err(error) = machine.restore_as(version, machine_state) {
+        if let Err(error) = machine.restore_as(version, machine_bytes) {
             self.record_violation(
                 Rule::Stored,
                 format!("node {node} saves a snapshot that cannot be restored: {error}"),
@@ -118,16 +118,16 @@ impl Checkers {
 
     /// Records the calls that a node has made to a state machine on disk.
     pub(crate) fn record_database_calls<M: StateMachine>(&mut self, node: u64, process: &Node<Recorded<M>>) {
-        let changes = process.state_machine().take_changes();
+        let calls = process.state_machine().take_changes();
         if !self.one_cluster.is_foreign(node) {
-            self.databases.record_calls(node, &changes);
+            self.databases.record_calls(node, &calls);
         }
     }
 
     /// Records that a node with a state on disk has restored a snapshot. It may keep its log, so no write shows that.
     pub(crate) fn on_restore<M: StateMachine>(&mut self, node: u64, process: &Node<Recorded<M>>) {
-        let recorded = process.state_machine();
-        if recorded.stored().is_some() && process.pending_task().is_none() && recorded.take_restored() {
+        let machine = process.state_machine();
+        if machine.stored().is_some() && process.pending_task().is_none() && machine.take_restored() {
             self.databases.allow_missing_state(node);
             self.applied_commands.on_start(node, Some(process.machine_status().applied));
         }
@@ -139,18 +139,23 @@ impl Checkers {
     }
 
     /// Records the rows of a survivor whose database does not match its log. [`Self::on_recovery`] follows.
-    pub(crate) fn adopt_rows(&mut self, app: &impl Application, rows: Option<Contents>, durable: &Durable) {
-        let Some(rows) = rows else { return };
+    pub(crate) fn adopt_rows(
+        &mut self,
+        app: &impl Application,
+        database: Option<Contents>,
+        durable: &Durable,
+    ) {
+        let Some(database) = database else { return };
         let Some(log_continues_at) = durable.continues_at() else { return };
-        self.databases.adopt(app, &rows, log_continues_at);
-        self.applied_commands.adopt_database(rows.index, log_continues_at);
+        self.databases.adopt(app, &database, log_continues_at);
+        self.applied_commands.adopt_database(database.index, log_continues_at);
     }
 
     /// Checks that the journal of a node is no longer than its size and its readers allow.
     pub(crate) fn check_journal_size<M: StateMachine>(&mut self, node: u64, process: &Node<M>) {
-        if let Some(stored) = process.state_machine().stored()
+        if let Some(disk_state) = process.state_machine().stored()
             && !process.lacks_state()
-            && let Some(excess_bytes) = stored.excess_journal_bytes()
+            && let Some(excess_bytes) = disk_state.excess_journal_bytes()
         {
             let verdict = resources::check_journal(node, excess_bytes, process.health().state_bytes_sent);
             self.record_check(Rule::Resources, verdict);

@@ -53,13 +53,13 @@ impl Checkers {
 
     /// Records that a second cluster may arise. Both may acknowledge writes until this time. From now on, only
     /// [`Rule::OneCluster`] is checked, besides the rules that [`Self::stop_checking`] keeps.
-    pub fn on_split_brain(&mut self, until: Duration) {
+    pub fn on_split_brain(&mut self, writes_allowed_until: Duration) {
         let is_checked = !self.ignored_rules.contains(&Rule::OneCluster);
         self.stop_checking(Exemption::SplitBrain);
         if is_checked {
             self.ignored_rules.remove(&Rule::OneCluster);
         }
-        self.one_cluster.excuse_until(until);
+        self.one_cluster.excuse_until(writes_allowed_until);
     }
 
     /// Checks that an initial member with a new disk has not bootstrapped again, even if no client has written to it yet.
@@ -77,9 +77,9 @@ impl Checkers {
         self.forced_recovery_at.is_some()
     }
 
-    /// Records that the cluster continues with `node` alone, after a forced recovery or a restore. `survivor` is what the
+    /// Records that the cluster continues with `node` alone, after a forced recovery or a restore. `survivor_state` is what the
     /// operator's command read, and `durable` is the state on the disk after it.
-    pub fn on_recovery(&mut self, node: u64, survivor: &SurvivorState, durable: &Durable) {
+    pub fn on_recovery(&mut self, node: u64, survivor_state: &SurvivorState, durable: &Durable) {
         if let Some(snapshot) = &durable.snapshot {
             self.databases.forget_after(snapshot.at.index);
         }
@@ -97,28 +97,28 @@ impl Checkers {
         ));
         self.controller = Controller::default();
         let common_prefix_end =
-            self.committed.common_prefix_end(&self.log_matching.prefixes_of(&survivor.durable));
+            self.committed.common_prefix_end(&self.log_matching.prefixes_of(&survivor_state.durable));
         self.applied_commands.on_recovery(common_prefix_end, self.last_index);
         self.metadata.on_recovery(common_prefix_end);
         self.records.on_recovery(node, &durable.logs);
         self.committed.on_recovery(durable);
         self.durable_promises.on_recovery(node, durable);
-        self.stored.on_disk_wiped(node);
+        self.stored_state.on_disk_wiped(node);
         self.session_ids.on_recovery();
         self.fencing_tokens.on_recovery();
         self.replayed_log.on_recovery();
-        self.access.on_recovery(&survivor.durable);
-        self.survivor.on_recovery(node, &survivor.holdings);
+        self.access.on_recovery(&survivor_state.durable);
+        self.survivor_metadata.on_recovery(node, &survivor_state.holdings);
         if let Some(coordination) = &mut self.coordination {
             coordination.on_recovery(
-                &survivor.durable,
+                &survivor_state.durable,
                 self.last_index,
                 durable.continues_at().unwrap_or_default(),
             );
         }
         self.forced_recovery_at = Some(self.now);
         self.links.is_after_forced_recovery = true;
-        self.after_loss.on_recovery(self.last_index);
+        self.clients_after_recovery.on_recovery(self.last_index);
         self.groups.on_recovery();
         self.cluster_time = self.cluster_time.cleared();
         self.read_indexes = Default::default();

@@ -15,7 +15,7 @@ impl Checkers {
         if self.one_cluster.is_foreign(node) {
             return false;
         }
-        let verdict = self.survivor.on_drained(node, metadata);
+        let verdict = self.survivor_metadata.on_drained(node, metadata);
         self.record_verdict(verdict);
         let has_changed = self.metadata.has_unchecked_change(node);
         let verdict = self.metadata.on_drained(node, metadata);

@@ -39,7 +39,7 @@ impl Checkers {
             ignored_rules.insert(Rule::Records);
         }
         let mut checkers = Checkers::new(shape.initial_members(), ignored_rules);
-        checkers.vote_promise_duration = vote_promise_of(shape);
+        checkers.vote_promise_duration = vote_promise_duration(shape);
         checkers.uneven_clocks = UnevenClocks::of(scenario);
         checkers.has_read_leases = shape.lease_reads;
         checkers.recovery = Recovery::of(shape);
@@ -67,7 +67,7 @@ impl Checkers {
         }
         for window in &scenario.faults {
             if let Fault::Forgery { node } = window.fault {
-                checkers.forgers.insert(node);
+                checkers.forging_nodes.insert(node);
             }
             checkers.expects_unreadable_state |= window.fault == Fault::UnreadableState;
         }
@@ -80,7 +80,7 @@ impl Checkers {
     pub(crate) fn of_unknown_workload(shape: &Shape) -> Checkers {
         let mut checkers = Checkers {
             applied_commands: StateMachineSafety::without_tickets(),
-            vote_promise_duration: vote_promise_of(shape),
+            vote_promise_duration: vote_promise_duration(shape),
             disruption: Disruption::new(shape),
             ..Checkers::new(shape.nodes, [Rule::Efficiency, Rule::Resources].into())
         };
@@ -90,7 +90,7 @@ impl Checkers {
 }
 
 /// Returns the shortest time for which a follower that has heard from its leader votes for no other node. Its clock may be fast.
-fn vote_promise_of(shape: &Shape) -> Duration {
+fn vote_promise_duration(shape: &Shape) -> Duration {
     // The drift is in parts per million, which is nanoseconds per millisecond.
     let nanos_per_millisecond = 1_000_000 - LEASE_DRIFT_PPM_MAX.unsigned_abs();
     Duration::from_nanos(shape.election_min * nanos_per_millisecond)

@@ -51,7 +51,7 @@ impl Checkers {
         if self.one_cluster.is_foreign(node) {
             return;
         }
-        let verdict = self.monotone.on_drained(node, soft_state.term, indexes);
+        let verdict = self.monotonicity.on_drained(node, soft_state.term, indexes);
         self.record_check(Rule::Monotone, verdict);
         // A leader may commit entries that are not on its own disk yet. They are checked once they are.
         let durable_commit = indexes.commit.min(indexes.persisted);
@@ -64,8 +64,8 @@ impl Checkers {
         );
         self.record_verdict(verdict);
         self.access.on_drained(node, indexes.commit, indexes.applied);
-        for at in self.committed.take_new_commits() {
-            self.on_commit(at);
+        for position in self.committed.take_new_commits() {
+            self.on_commit(position);
         }
     }
 
@@ -110,14 +110,14 @@ impl Checkers {
         if let Some(content) = content {
             self.advance_model(Entry { at, content });
         }
-        if let Some((ordered, state)) = self.replayed_log.take_metadata_command() {
-            self.records.record_losses(&ordered.deltas);
+        if let Some((command, cluster_state)) = self.replayed_log.take_metadata_command() {
+            self.records.record_losses(&command.deltas);
             let members = self.committed.members();
             self.controller.unsuitable_nodes.extend(members.removed().iter().map(|node| node.value()));
             self.controller.suspended_nodes = members.suspended().keys().copied().collect();
-            let verdict = self.controller.on_command(&ordered, state);
+            let verdict = self.controller.on_command(&command, cluster_state);
             self.record_check(Rule::Efficiency, verdict);
-            self.on_metadata_change(&ordered.deltas);
+            self.on_metadata_change(&command.deltas);
         }
         if let Some(metadata) = self.replayed_log.metadata() {
             self.health.record_replication_factors(metadata, self.now);

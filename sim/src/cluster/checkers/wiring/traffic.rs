@@ -51,7 +51,7 @@ impl Checkers {
             self.on_receive(node, from.value(), message);
         }
         if let Input::Request { id, request, .. } = input {
-            self.conservation.on_request(node, *id, request, self.now);
+            self.request_replies.on_request(node, *id, request, self.now);
         }
         self.read_indexes.on_input(node, input, self.commit_index);
         // Earlier releases have no access control, and serve removed nodes.
@@ -74,12 +74,12 @@ impl Checkers {
         if matches!(input, Input::SnapshotSaved) {
             self.durable_promises.on_snapshot_saved(node);
         }
-        let Input::Written(id) = input else { return };
+        let Input::Written(batch_id) = input else { return };
         self.gossip.on_written(node);
-        self.stored.on_written(node);
+        self.stored_state.on_written(node);
         self.one_cluster.on_written(node);
         self.awaiting_first_write.remove(&node);
-        if let Some(batch) = self.durable_promises.on_written(node, *id) {
+        if let Some(batch) = self.durable_promises.on_written(node, *batch_id) {
             self.on_batch_durable(node, &batch);
         }
     }
@@ -151,8 +151,8 @@ impl Checkers {
                 let verdict = self.durable_promises.on_send(node, message.to.value(), message);
                 self.record_check(Rule::DurablePromise, verdict);
             }
-            Output::Send { message: Message::Records(io::Message::Fetched(deliveries)), .. } => {
-                self.records.on_fetch_response(node, deliveries);
+            Output::Send { message: Message::Records(io::Message::Fetched(responses)), .. } => {
+                self.records.on_fetch_response(node, responses);
             }
             Output::Gossip(_) => {
                 let verdict = self.gossip.on_send(node);
@@ -176,9 +176,9 @@ impl Checkers {
         let verdict = self.append_only.on_write(node, batch, &self.log_matching);
         self.record_verdict(verdict);
         self.record_verdict(resources::check_batch(node, batch));
-        self.stored.on_write(node, batch);
+        self.stored_state.on_write(node, batch);
         self.poison_indexes
-            .extend(batch.entries.iter().filter(|entry| is_poison(entry)).map(|entry| entry.at.index));
+            .extend(batch.entries.iter().filter(|entry| is_poison_pill(entry)).map(|entry| entry.at.index));
         let verdict = self.formation.on_write(node, batch);
         self.record_verdict(verdict);
         let verdict = self.durable_promises.on_write(node, batch);
@@ -203,10 +203,10 @@ impl Checkers {
                 let description = format!("node {node} stops as if it had been removed");
                 self.record_violation(Rule::Invariant, description);
             }
-            Event::Halted { reason: Halt::Superseded(stop) } => {
+            Event::Halted { reason: Halt::Superseded(details) } => {
                 self.record_violation(
                     Rule::OneCluster,
-                    format!("node {node} of the latest generation stops: {stop}"),
+                    format!("node {node} of the latest generation stops: {details}"),
                 );
             }
             Event::Halted { reason: Halt::Outdated(_) } => self.on_outdated(node),
@@ -217,7 +217,7 @@ impl Checkers {
                 self.features.on_join(node);
             }
             // A node has refused a message that no correct peer sends.
-            Event::Alarm { from, refusal } if !self.forgers.contains(&from.value()) => {
+            Event::Alarm { from, refusal } if !self.forging_nodes.contains(&from.value()) => {
                 let description = format!("node {node} refuses what node {from} says: {refusal:?}");
                 self.record_violation(Rule::Alarm, description);
             }
@@ -261,7 +261,7 @@ impl Checkers {
 }
 
 /// Checks whether an entry has the command that makes state machines fail.
-fn is_poison(entry: &Entry) -> bool {
+fn is_poison_pill(entry: &Entry) -> bool {
     let Some(content) = entry.command() else { return false };
     content.ends_with(b"poison") && command_in(content).is_some()
 }

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::keys::Keyspace;
 use crate::cluster::app::names::RECIPE_NAME;
-use crate::cluster::checkers::{Observation, Watched};
+use crate::cluster::checkers::{Observation, WatchResponse};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::workload::actor::{Actor, Phase};
@@ -92,7 +92,7 @@ fn watched(
 ) -> Observation {
     let range = keyspace.range_in_store(range.clone());
     let changes = keyspace.changes_in_store(changes);
-    Observation::Watched(Watched { watch_id, range, after: position, changes })
+    Observation::Watched(WatchResponse { watch_id, range, after: position, changes })
 }
 
 /// Draws the range to watch. The keys of locks, elections and services are visible only to a client without a prefix.
