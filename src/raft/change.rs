@@ -205,7 +205,7 @@ impl Raft {
     fn has_pending_change(&self, predicate: impl Fn(&Change) -> bool) -> bool {
         let first_unapplied = self.indexes().applied.next();
         let last_index = self.indexes().last;
-        let mut unapplied_entries = self.raw.store().changes(first_unapplied, last_index);
+        let mut unapplied_entries = self.raw.store().membership_changes(first_unapplied, last_index);
         unapplied_entries.any(|entry| match entry.content {
             Content::Change(change) => predicate(&change),
             Content::Command(_) => false,

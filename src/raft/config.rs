@@ -21,7 +21,7 @@ pub(super) fn configure(id: NodeId, timing: &Timing, flow: Flow, applied: LogInd
         max_election_tick: to_ticks(timing.election_timeout.end),
         heartbeat_tick: to_ticks(timing.heartbeat_interval),
         applied: applied.value(),
-        max_size_per_msg: flow.append_bytes(),
+        max_size_per_msg: flow.effective_append_bytes_max(),
         max_committed_size_per_ready: COMMITTED_BYTES_PER_READY,
         max_inflight_msgs: flow.appends_in_flight_max.max(1),
         max_uncommitted_size: flow.uncommitted_bytes_max,

@@ -373,7 +373,7 @@ fn ticks_to_duration(ticks: u64) -> Duration {
 }
 
 fn soft_state(raw: &RawNode<Log>) -> SoftState {
-    SoftState::of(&raw.raft)
+    SoftState::from_raft(&raw.raft)
 }
 
 /// Returns the number of ticks up to and including the next one that has an effect, so at least 1. `None` if no tick ever will.

@@ -27,7 +27,7 @@ const FREED_BYTES_PER_STEP: u64 = 8 * 1024 * 1024;
 /// Number of steps without a new chunk after which removed chunks are no longer kept for reuse.
 const REUSE_STEPS: u32 = 256;
 /// Maximum size of a chunk that is kept for reuse, in bytes.
-const REUSED_BYTES_MAX: u64 = 1024 * 1024;
+const REUSED_CHUNK_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Entries in the order of the log.
 ///
@@ -54,7 +54,7 @@ struct Chunk {
 
 impl Chunk {
     fn is_reusable(&self) -> bool {
-        self.bytes <= REUSED_BYTES_MAX
+        self.bytes <= REUSED_CHUNK_BYTES_MAX
     }
 }
 
@@ -62,7 +62,7 @@ impl Chunk {
 const ENTRY_OVERHEAD_BYTES: usize = 96;
 
 /// Returns the memory that an entry takes, in bytes.
-pub(super) fn size_of_entry(entry: &eraftpb::Entry) -> u64 {
+pub(super) fn entry_memory_bytes(entry: &eraftpb::Entry) -> u64 {
     let entry_bytes = entry.data.len() + entry.context.len() + ENTRY_OVERHEAD_BYTES;
     to_u64(entry_bytes)
 }
@@ -92,10 +92,10 @@ impl Entries {
         (full_chunk_count * CHUNK_ENTRIES + last_chunk.entries.len()).saturating_sub(self.removed_prefix_len)
     }
 
-    pub(super) fn get(&self, position: usize) -> Option<&eraftpb::Entry> {
+    pub(super) fn get(&self, offset: usize) -> Option<&eraftpb::Entry> {
         effort::spend(1);
-        let position = position + self.removed_prefix_len;
-        self.chunks.get(position / CHUNK_ENTRIES)?.entries.get(position % CHUNK_ENTRIES)
+        let offset = offset + self.removed_prefix_len;
+        self.chunks.get(offset / CHUNK_ENTRIES)?.entries.get(offset % CHUNK_ENTRIES)
     }
 
     pub(super) fn back(&self) -> Option<&eraftpb::Entry> {
@@ -104,7 +104,7 @@ impl Entries {
 
     /// Returns the entries from position `start` on.
     pub(super) fn iter_from(&self, start: usize) -> impl Iterator<Item = &eraftpb::Entry> {
-        (start..).map_while(|position| self.get(position))
+        (start..).map_while(|offset| self.get(offset))
     }
 
     /// Returns the memory that the entries take, in bytes.
@@ -112,23 +112,23 @@ impl Entries {
         self.bytes
     }
 
-    /// Returns how many of the last `count` entries before position `end` fit into `bytes`.
-    pub(super) fn count_fitting(&self, end: usize, count: usize, bytes: u64) -> usize {
-        let start_min = end.saturating_sub(count);
+    /// Returns how many of the last `count_max` entries before position `end` fit into `bytes_max`.
+    pub(super) fn count_fitting(&self, end: usize, count_max: usize, bytes_max: u64) -> usize {
+        let start_min = end.saturating_sub(count_max);
         let mut start = end;
-        let mut remaining_bytes = bytes;
+        let mut remaining_bytes = bytes_max;
         while start > start_min {
             // Position of the next entry to count, from the start of the first chunk.
-            let position = start - 1 + self.removed_prefix_len;
-            let Some(chunk) = self.chunks.get(position / CHUNK_ENTRIES) else { break };
-            let Some(entry) = chunk.entries.get(position % CHUNK_ENTRIES) else { break };
+            let offset = start - 1 + self.removed_prefix_len;
+            let Some(chunk) = self.chunks.get(offset / CHUNK_ENTRIES) else { break };
+            let Some(entry) = chunk.entries.get(offset % CHUNK_ENTRIES) else { break };
             // Count a whole chunk at once where possible, because a million entries would take too long one by one.
-            let is_last_of_chunk = position % CHUNK_ENTRIES + 1 == chunk.entries.len();
-            let does_chunk_fit = chunk.entries.len() <= start - start_min && chunk.bytes <= remaining_bytes;
-            let (counted_entries, counted_bytes) = if is_last_of_chunk && does_chunk_fit {
+            let is_last_of_chunk = offset % CHUNK_ENTRIES + 1 == chunk.entries.len();
+            let whole_chunk_fits = chunk.entries.len() <= start - start_min && chunk.bytes <= remaining_bytes;
+            let (counted_entries, counted_bytes) = if is_last_of_chunk && whole_chunk_fits {
                 (chunk.entries.len(), chunk.bytes)
             } else {
-                (1, size_of_entry(entry))
+                (1, entry_memory_bytes(entry))
             };
             if counted_bytes > remaining_bytes {
                 break;
@@ -148,7 +148,7 @@ impl Entries {
             self.add_chunk();
         }
         let last_chunk = Arc::make_mut(self.chunks.back_mut().expect("there is room in the last one"));
-        let entry_bytes = size_of_entry(&entry);
+        let entry_bytes = entry_memory_bytes(&entry);
         last_chunk.bytes += entry_bytes;
         self.bytes += entry_bytes;
         last_chunk.entries.push(entry);
@@ -192,27 +192,27 @@ impl Entries {
         }
         let first_chunk = Arc::make_mut(first_chunk);
         for entry in first_chunk.entries.iter_mut().take(self.removed_prefix_len) {
-            let bytes_before = size_of_entry(entry);
+            let bytes_before = entry_memory_bytes(entry);
             drop(entry.take_data());
             drop(entry.take_context());
-            let content_bytes = bytes_before - size_of_entry(entry);
+            let content_bytes = bytes_before - entry_memory_bytes(entry);
             first_chunk.bytes -= content_bytes;
             self.bytes -= content_bytes;
         }
     }
 
-    /// Keeps the first `length` entries.
-    pub(super) fn truncate(&mut self, length: usize) {
-        if length == 0 {
+    /// Keeps the first `len` entries.
+    pub(super) fn truncate(&mut self, len: usize) {
+        if len == 0 {
             self.garbage.extend(self.chunks.drain(..));
             self.removed_prefix_len = 0;
             self.bytes = 0;
             return;
         }
-        if length >= self.len() {
+        if len >= self.len() {
             return;
         }
-        let end = length + self.removed_prefix_len;
+        let end = len + self.removed_prefix_len;
         for chunk in self.chunks.drain(end.div_ceil(CHUNK_ENTRIES)..) {
             self.bytes -= chunk.bytes;
             self.garbage.push(chunk);
@@ -221,7 +221,7 @@ impl Entries {
             let last_chunk = Arc::make_mut(last_chunk);
             let kept_in_last_chunk = (end - 1) % CHUNK_ENTRIES + 1;
             let removed_bytes: u64 =
-                last_chunk.entries.drain(kept_in_last_chunk..).map(|entry| size_of_entry(&entry)).sum();
+                last_chunk.entries.drain(kept_in_last_chunk..).map(|entry| entry_memory_bytes(&entry)).sum();
             last_chunk.bytes -= removed_bytes;
             self.bytes -= removed_bytes;
         }
@@ -239,7 +239,7 @@ impl Entries {
             let Some(chunk) = self.garbage.last_mut() else { break };
             // A chunk that an image shares is freed with the image.
             while let Some(entry) = Arc::get_mut(chunk).and_then(|chunk| chunk.entries.pop()) {
-                freed_bytes += size_of_entry(&entry);
+                freed_bytes += entry_memory_bytes(&entry);
                 if freed_bytes >= FREED_BYTES_PER_STEP {
                     return;
                 }
@@ -286,21 +286,21 @@ mod tests {
     #[derive(Clone, Debug)]
     enum Operation {
         Push(usize),
-        Forget(usize),
+        RemovePrefix(usize),
         Truncate(usize),
         Copy,
     }
 
-    fn acts() -> impl Strategy<Value = Vec<Operation>> {
-        let act = prop_oneof![
+    fn operations() -> impl Strategy<Value = Vec<Operation>> {
+        let operation = prop_oneof![
             (0..3 * CHUNK_ENTRIES).prop_map(Operation::Push),
-            (0..2 * CHUNK_ENTRIES).prop_map(Operation::Forget),
+            (0..2 * CHUNK_ENTRIES).prop_map(Operation::RemovePrefix),
             (0..4 * CHUNK_ENTRIES).prop_map(Operation::Truncate),
             // Whole chunks. A random length rarely ends with one.
             (1..4_usize).prop_map(|chunks| Operation::Truncate(chunks * CHUNK_ENTRIES)),
             Just(Operation::Copy),
         ];
-        proptest::collection::vec(act, 0..12)
+        proptest::collection::vec(operation, 0..12)
     }
 
     fn indexes(entries: &Entries) -> Vec<u64> {
@@ -343,41 +343,41 @@ mod tests {
 
     proptest! {
         #[test]
-        fn chunked_entries_match_a_vec_and_clones_are_independent(acts in acts()) {
+        fn chunked_entries_match_a_vec_and_clones_are_independent(operations in operations()) {
             let mut entries = Entries::default();
             let mut model = Vec::new();
-            let mut next = 0;
+            let mut last_index = 0;
             let mut copies = Vec::new();
-            for act in acts {
-                match act {
+            for operation in operations {
+                match operation {
                     Operation::Push(count) => for _ in 0..count {
-                        next += 1;
-                        entries.push(eraftpb::Entry { index: next, ..eraftpb::Entry::default() });
-                        model.push(next);
+                        last_index += 1;
+                        entries.push(eraftpb::Entry { index: last_index, ..eraftpb::Entry::default() });
+                        model.push(last_index);
                     },
-                    Operation::Forget(count) => {
+                    Operation::RemovePrefix(count) => {
                         entries.remove_prefix(count);
                         entries.free_garbage();
                         model.drain(..count.min(model.len()));
                     }
-                    Operation::Truncate(length) => {
-                        entries.truncate(length);
-                        model.truncate(length);
+                    Operation::Truncate(len) => {
+                        entries.truncate(len);
+                        model.truncate(len);
                     }
                     Operation::Copy => copies.push((entries.clone(), model.clone())),
                 }
                 prop_assert_eq!(entries.len(), model.len());
                 prop_assert_eq!(indexes(&entries), model.clone());
                 prop_assert_eq!(entries.back().map(|last| last.index), model.last().copied());
-                let held: u64 = entries.chunks.iter().flat_map(|chunk| &chunk.entries).map(size_of_entry).sum();
-                prop_assert_eq!(entries.bytes(), held);
-                let most = entries.len() / 3 * 2;
-                let room = held / 2;
-                let longest = (0..=most).rev().find(|count| {
+                let memory_bytes: u64 = entries.chunks.iter().flat_map(|chunk| &chunk.entries).map(entry_memory_bytes).sum();
+                prop_assert_eq!(entries.bytes(), memory_bytes);
+                let count_max = entries.len() / 3 * 2;
+                let bytes_max = memory_bytes / 2;
+                let fitting_count = (0..=count_max).rev().find(|count| {
                     let end = entries.len();
-                    entries.iter_from(end - count).map(size_of_entry).sum::<u64>() <= room
+                    entries.iter_from(end - count).map(entry_memory_bytes).sum::<u64>() <= bytes_max
                 });
-                prop_assert_eq!(Some(entries.count_fitting(entries.len(), most, room)), longest);
+                prop_assert_eq!(Some(entries.count_fitting(entries.len(), count_max, bytes_max)), fitting_count);
             }
             for (copy, model) in copies {
                 prop_assert_eq!(indexes(&copy), model);

@@ -71,7 +71,7 @@ impl Flow {
     }
 
     /// Returns the maximum size of the entries in one append, in bytes.
-    pub(super) fn append_bytes(&self) -> u64 {
+    pub(super) fn effective_append_bytes_max(&self) -> u64 {
         self.append_bytes_max.min(APPEND_BYTES_MAX)
     }
 }

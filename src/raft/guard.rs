@@ -105,38 +105,38 @@ pub(super) const TERM_JUMP_MAX: u64 = 1 << 20;
 /// Checks `message` from the peer `from`, as named by its certificate.
 pub(super) fn admit(recipient: &Recipient<'_>, from: NodeId, message: &Message) -> Result<(), Refusal> {
     let raft = &recipient.raw.raft;
-    recipient.admit_envelope(from, message)?;
+    recipient.check_envelope(from, message)?;
     if message.term.value() < raft.term {
         // raft-rs does not trust the content of a message of an earlier term. That content may rightly
         // contradict entries that were committed since.
         return Ok(());
     }
     match &message.body {
-        Body::Append { previous, entries, .. } => recipient.admit_append(message.term, *previous, entries),
-        Body::AppendAccepted { index, commit } => recipient.admit_acknowledged(&[*index, *commit]),
+        Body::Append { previous, entries, .. } => recipient.check_append(message.term, *previous, entries),
+        Body::AppendAccepted { index, commit } => recipient.check_acknowledged_indexes(&[*index, *commit]),
         Body::AppendRejected { index, hint, commit } => {
             // Every log begins after `BIRTH`, so a hint before it would ask for entries that do not exist.
             let is_hint_valid =
                 BIRTH.index <= hint.index && hint.index <= *index && hint.term <= message.term;
             require(is_hint_valid, Refusal::AckBeyondLog)?;
-            recipient.admit_acknowledged(&[hint.index, *commit])
+            recipient.check_acknowledged_indexes(&[hint.index, *commit])
         }
         Body::Vote(ballot) | Body::PreVote(ballot) => {
-            require(ballot.transfer || !recipient.has_promised, Refusal::VotePromised)?;
+            require(ballot.transfer || !recipient.has_promised_not_to_vote, Refusal::VotePromised)?;
             require(
                 is_valid_position(ballot.last) && is_valid_position(ballot.commit),
                 Refusal::MalformedBallot,
             )
         }
         Body::VoteResponse(verdict) | Body::PreVoteResponse(verdict) => {
-            recipient.admit_vote_response(*verdict)
+            recipient.check_vote_response(*verdict)
         }
         Body::Heartbeat { commit, context } => {
-            recipient.admit_leadership(message.term)?;
+            recipient.check_no_second_leader(message.term)?;
             require(matches!(context.len(), 0 | READ_CONTEXT_BYTES), Refusal::MalformedContext)?;
             require(commit.value() <= recipient.last_index(), Refusal::CommitBeyondLog)
         }
-        Body::HeartbeatResponse { commit, .. } => recipient.admit_acknowledged(&[*commit]),
+        Body::HeartbeatResponse { commit, .. } => recipient.check_acknowledged_indexes(&[*commit]),
         Body::TimeoutNow => {
             let is_from_leader = raft.leader_id == from.value() && message.term.value() == raft.term;
             require(is_from_leader, Refusal::NotFromLeader)?;
@@ -149,7 +149,7 @@ pub(super) fn admit(recipient: &Recipient<'_>, from: NodeId, message: &Message) 
 /// Checks that an append or a heartbeat could come from a correct leader of any cluster.
 pub(crate) fn is_well_formed(message: &Message) -> bool {
     let is_body_valid = if let Body::Append { previous, entries, .. } = &message.body {
-        admit_sequence(message.term, *previous, entries).is_ok()
+        check_entry_sequence(message.term, *previous, entries).is_ok()
     } else if let Body::Heartbeat { context, .. } = &message.body {
         matches!(context.len(), 0 | READ_CONTEXT_BYTES)
     } else {
@@ -159,7 +159,7 @@ pub(crate) fn is_well_formed(message: &Message) -> bool {
 }
 
 /// Checks that entries follow `previous` without a gap, and that terms never decrease (Raft §5.3).
-fn admit_sequence(term: Term, previous: Position, entries: &[Entry]) -> Result<(), Refusal> {
+fn check_entry_sequence(term: Term, previous: Position, entries: &[Entry]) -> Result<(), Refusal> {
     require(is_valid_position(previous) && previous.term <= term, Refusal::MalformedAppend)?;
     let mut last_position = previous;
     for entry in entries {
@@ -178,7 +178,7 @@ pub(super) struct Recipient<'a> {
     /// Whether every entry that was ever appended is durable, including those that were replaced since.
     pub(super) is_log_durable: bool,
     /// Whether the node has promised its leader to elect no other one. See [`promise`](super::promise).
-    pub(super) has_promised: bool,
+    pub(super) has_promised_not_to_vote: bool,
 }
 
 impl Recipient<'_> {
@@ -190,11 +190,11 @@ impl Recipient<'_> {
         self.raw.raft.state == StateRole::Leader
     }
 
-    fn admit_envelope(&self, from: NodeId, message: &Message) -> Result<(), Refusal> {
+    fn check_envelope(&self, from: NodeId, message: &Message) -> Result<(), Refusal> {
         let raft = &self.raw.raft;
         require(message.to.value() == raft.id, Refusal::Misaddressed)?;
         require(from.value() != raft.id, Refusal::Stranger)?;
-        self.admit_sender(from, &message.body)?;
+        self.check_sender(from, &message.body)?;
         require(message.term > Term::new(0), Refusal::TermZero)?;
         let term_max = raft.term.saturating_add(TERM_JUMP_MAX);
         require(message.term.value() <= term_max, Refusal::TermTooFarAhead)
@@ -205,7 +205,7 @@ impl Recipient<'_> {
     /// Members may send anything, removed members nothing, and unknown nodes what leaders and candidates send.
     /// A suspended member may have rejoined in entries that this node does not have yet. So it is treated as an
     /// unknown node.
-    fn admit_sender(&self, from: NodeId, body: &Body) -> Result<(), Refusal> {
+    fn check_sender(&self, from: NodeId, body: &Body) -> Result<(), Refusal> {
         let membership = self.raw.store().membership();
         if membership.contains(from) {
             return Ok(());
@@ -222,39 +222,39 @@ impl Recipient<'_> {
         }
     }
 
-    fn admit_append(&self, term: Term, previous: Position, entries: &[Entry]) -> Result<(), Refusal> {
-        self.admit_leadership(term)?;
-        admit_sequence(term, previous, entries)?;
-        entries.iter().try_for_each(|entry| self.admit_position(entry.at))
+    fn check_append(&self, term: Term, previous: Position, entries: &[Entry]) -> Result<(), Refusal> {
+        self.check_no_second_leader(term)?;
+        check_entry_sequence(term, previous, entries)?;
+        entries.iter().try_for_each(|entry| self.check_agrees_with_committed(entry.at))
     }
 
     /// Checks that a committed entry never changes (Raft §5.4.3).
-    fn admit_position(&self, at: Position) -> Result<(), Refusal> {
-        let log = &self.raw.raft.raft_log;
-        let index = at.index.value();
+    fn check_agrees_with_committed(&self, position: Position) -> Result<(), Refusal> {
+        let raft_log = &self.raw.raft.raft_log;
+        let index = position.index.value();
         // Only a committed entry whose term is still in memory can be compared.
-        if index > log.committed || index + 1 < log.first_index() {
+        if index > raft_log.committed || index + 1 < raft_log.first_index() {
             return Ok(());
         }
-        require(log.match_term(index, at.term.value()), Refusal::ContradictsCommitted)
+        require(raft_log.match_term(index, position.term.value()), Refusal::ContradictsCommitted)
     }
 
     /// Checks that a term has one leader (Raft §5.2): while this node leads, no other node may lead the same
     /// term.
-    fn admit_leadership(&self, term: Term) -> Result<(), Refusal> {
+    fn check_no_second_leader(&self, term: Term) -> Result<(), Refusal> {
         let leads_same_term = self.is_leader() && term.value() == self.raw.raft.term;
         require(!leads_same_term, Refusal::SecondLeader)
     }
 
     /// Checks that a peer acknowledges only entries that this leader has.
-    fn admit_acknowledged(&self, indexes: &[LogIndex]) -> Result<(), Refusal> {
+    fn check_acknowledged_indexes(&self, indexes: &[LogIndex]) -> Result<(), Refusal> {
         let is_within_log = indexes.iter().all(|index| index.value() <= self.last_index());
         require(!self.is_leader() || is_within_log, Refusal::AckBeyondLog)
     }
 
     /// Checks the answer to a vote request. The request is sent only when the log is durable, so no answer can
     /// arrive before.
-    fn admit_vote_response(&self, verdict: Verdict) -> Result<(), Refusal> {
+    fn check_vote_response(&self, verdict: Verdict) -> Result<(), Refusal> {
         require(is_valid_position(verdict.commit), Refusal::MalformedBallot)?;
         require(self.is_leader() || self.is_log_durable, Refusal::PrematureVote)
     }

@@ -113,7 +113,7 @@ struct Counters {
 struct ProgressImage {
     matched: u64,
     next: u64,
-    state: SendingState,
+    state: ProgressStateImage,
     paused: bool,
     pending_snapshot: u64,
     recent_active: bool,
@@ -124,7 +124,7 @@ struct ProgressImage {
 
 /// Copy of `ProgressState` in raft-rs, which cannot be serialized.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-enum SendingState {
+enum ProgressStateImage {
     Probe,
     Replicate,
     Snapshot,
@@ -149,7 +149,8 @@ impl Raft {
             pending_conf_index: raft.pending_conf_index,
             persisted: raft.raft_log.persisted,
         };
-        let progress = raft.prs().iter().map(|(id, progress)| (to_node_id(id), ProgressImage::of(progress)));
+        let progress =
+            raft.prs().iter().map(|(id, progress)| (to_node_id(id), ProgressImage::from_raft(progress)));
         let pending_reads = raft.read_only.read_index_queue.iter().map(|context| {
             let pending = &raft.read_only.pending_read_index[context];
             PendingRead {
@@ -173,12 +174,12 @@ impl Raft {
             term_and_vote: self.term_and_vote,
             pending_vote_write: self.pending_vote_write,
             pending_append_write: self.pending_append_write,
-            outstanding: self.outstanding.renumbered(),
+            outstanding: self.outstanding.renumbered_for_restore(),
             reads: self.reads.clone(),
             promise: self.promise,
             pending_snapshot_record: self.pending_snapshot_record,
             unapplied_changes: self.unapplied_changes.clone(),
-            applicable: self.caller_reads_entries.then_some(self.last_ready_commit_index),
+            applicable: self.caller_reads_entries.then_some(self.applicable_index),
             refusals: self.refusals.clone(),
             answered_heartbeat_at: self.answered_heartbeat_at.clone(),
             fences: self.append_barriers.clone(),
@@ -198,15 +199,15 @@ impl Image {
     #[must_use]
     pub fn restore(self, timing: &Timing, flow: Flow) -> Raft {
         let mut raw = self.new_raw_node(timing, flow);
-        let log = &mut raw.raft.raft_log;
-        log.store = self.log.clone();
-        log.committed = self.indexes.commit.value();
-        log.persisted = self.counters.persisted;
-        log.applied = self.indexes.applied.value();
-        let next_index = log.store.last_entry_index() + 1;
-        log.unstable.entries = Vec::new();
-        log.unstable.entries_size = 0;
-        log.unstable.offset = next_index;
+        let raft_log = &mut raw.raft.raft_log;
+        raft_log.store = self.log.clone();
+        raft_log.committed = self.indexes.commit.value();
+        raft_log.persisted = self.counters.persisted;
+        raft_log.applied = self.indexes.applied.value();
+        let next_index = raft_log.store.last_entry_index() + 1;
+        raft_log.unstable.entries = Vec::new();
+        raft_log.unstable.entries_size = 0;
+        raft_log.unstable.offset = next_index;
         self.set_soft_state(&mut raw);
         self.recreate_readies(&mut raw, next_index);
         self.set_counters(&mut raw);
@@ -230,7 +231,7 @@ impl Image {
             has_yielded: false,
             apply_work_in_step: 0,
             committed_queue: VecDeque::new(),
-            last_ready_commit_index: self.applicable.unwrap_or(self.indexes.applied.value()),
+            applicable_index: self.applicable.unwrap_or(self.indexes.applied.value()),
             caller_reads_entries: self.applicable.is_some(),
             refusals: self.refusals,
             answered_heartbeat_at: self.answered_heartbeat_at,
@@ -333,14 +334,14 @@ impl Image {
 }
 
 impl ProgressImage {
-    fn of(progress: &raft::Progress) -> ProgressImage {
+    fn from_raft(progress: &raft::Progress) -> ProgressImage {
         ProgressImage {
             matched: progress.matched,
             next: progress.next_idx,
             state: match progress.state {
-                ProgressState::Probe => SendingState::Probe,
-                ProgressState::Replicate => SendingState::Replicate,
-                ProgressState::Snapshot => SendingState::Snapshot,
+                ProgressState::Probe => ProgressStateImage::Probe,
+                ProgressState::Replicate => ProgressStateImage::Replicate,
+                ProgressState::Snapshot => ProgressStateImage::Snapshot,
             },
             paused: progress.paused,
             pending_snapshot: progress.pending_snapshot,
@@ -354,9 +355,9 @@ impl ProgressImage {
         progress.matched = self.matched;
         progress.next_idx = self.next;
         progress.state = match self.state {
-            SendingState::Probe => ProgressState::Probe,
-            SendingState::Replicate => ProgressState::Replicate,
-            SendingState::Snapshot => ProgressState::Snapshot,
+            ProgressStateImage::Probe => ProgressState::Probe,
+            ProgressStateImage::Replicate => ProgressState::Replicate,
+            ProgressStateImage::Snapshot => ProgressState::Snapshot,
         };
         progress.paused = self.paused;
         progress.pending_snapshot = self.pending_snapshot;

@@ -39,7 +39,7 @@ pub enum Role {
 }
 
 impl Role {
-    pub(super) fn of(state: StateRole) -> Role {
+    pub(super) fn from_raft(state: StateRole) -> Role {
         match state {
             StateRole::Follower => Role::Follower,
             StateRole::PreCandidate => Role::PreCandidate,
@@ -245,9 +245,9 @@ pub struct SoftState {
 }
 
 impl SoftState {
-    pub(super) fn of(raft: &raft::Raft<impl raft::Storage>) -> SoftState {
+    pub(super) fn from_raft(raft: &raft::Raft<impl raft::Storage>) -> SoftState {
         SoftState {
-            role: Role::of(raft.state),
+            role: Role::from_raft(raft.state),
             term: Term::new(raft.term),
             leader: NodeId::new(raft.leader_id),
         }

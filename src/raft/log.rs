@@ -6,8 +6,8 @@
 //! may be ahead of the disk, but never behind it.
 //!
 //! A follower can be a million entries behind. When it answers, raft-rs sends as many appends as may be in
-//! flight, all in the same step. So the appends of one step are limited to [`ENTRIES_PER_STEP`] and
-//! [`BYTES_PER_STEP`]. When the follower answers one of them, raft-rs continues from there.
+//! flight, all in the same step. So the appends of one step are limited to [`SENT_ENTRIES_PER_STEP`] and
+//! [`SENT_BYTES_PER_STEP`]. When the follower answers one of them, raft-rs continues from there.
 
 use core::cell::Cell;
 
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::entries::Entries;
 use super::membership::Membership;
 use super::message::{Entry, HardState, Position, Snapshot};
-use super::payload::from_field;
+use super::payload::field_to_bytes;
 use super::{Recovered, RecoveryError};
 use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::knobs::Knob;
@@ -27,9 +27,9 @@ use crate::base::primitives::{to_u64, to_usize};
 /// Highest index that a peer may send or a snapshot may have. No log reaches it, and no arithmetic with it overflows.
 pub(super) const INDEX_MAX: u64 = 1 << 60;
 /// Maximum number of entries that appends read in one step. With many followers it can be exceeded.
-const ENTRIES_PER_STEP: usize = 4096;
+const SENT_ENTRIES_PER_STEP: usize = 4096;
 /// Maximum number of bytes that appends read in one step.
-const BYTES_PER_STEP: u64 = 4 * 1024 * 1024;
+const SENT_BYTES_PER_STEP: u64 = 4 * 1024 * 1024;
 /// Number of entries that each follower still gets after the limit of a step is reached.
 const ENTRIES_PER_FOLLOWER_MIN: usize = 16;
 /// Number of the last entries among which the last command is looked for.
@@ -47,7 +47,8 @@ struct ReadUsage {
 
 impl ReadUsage {
     fn is_exhausted(&self) -> bool {
-        self.entries.get() >= Knob::SentPerStep.or(ENTRIES_PER_STEP) || self.bytes.get() >= BYTES_PER_STEP
+        self.entries.get() >= Knob::SentPerStep.or(SENT_ENTRIES_PER_STEP)
+            || self.bytes.get() >= SENT_BYTES_PER_STEP
     }
 
     fn record(&self, entry_count: usize, bytes: u64, next_index: u64) {
@@ -154,10 +155,10 @@ impl Log {
         self.snapshot_membership.clone_from(membership);
     }
 
-    /// Removes the entries up to `end` from memory.
-    pub(super) fn compact(&mut self, end: LogIndex) {
-        assert!(end <= self.snapshot_at.index, "only entries that a snapshot contains are removed");
-        let count = end.value().saturating_sub(self.start.index.value());
+    /// Removes the entries up to `last_index` from memory.
+    pub(super) fn compact(&mut self, last_index: LogIndex) {
+        assert!(last_index <= self.snapshot_at.index, "only entries that a snapshot contains are removed");
+        let count = last_index.value().saturating_sub(self.start.index.value());
         let count = to_usize(count).min(self.entries.len());
         if count == 0 {
             return;
@@ -167,14 +168,14 @@ impl Log {
         self.entries.remove_prefix(count);
     }
 
-    /// Returns how many of the last `count` entries up to `end` fit into `bytes_max`.
-    pub(super) fn count_fitting(&self, end: LogIndex, count: u64, bytes_max: u64) -> u64 {
-        let end_offset = self.count_up_to(end.value());
-        to_u64(self.entries.count_fitting(end_offset, to_usize(count), bytes_max))
+    /// Returns how many of the last `count_max` entries up to `last_index` fit into `bytes_max`.
+    pub(super) fn count_fitting(&self, last_index: LogIndex, count_max: u64, bytes_max: u64) -> u64 {
+        let end_offset = self.count_up_to(last_index.value());
+        to_u64(self.entries.count_fitting(end_offset, to_usize(count_max), bytes_max))
     }
 
     /// Replaces the whole log by a snapshot.
-    pub(super) fn replace(&mut self, snapshot: &Snapshot) {
+    pub(super) fn reset_to_snapshot(&mut self, snapshot: &Snapshot) {
         self.start = snapshot.at;
         self.snapshot_at = snapshot.at;
         self.membership.clone_from(&snapshot.membership);
@@ -210,17 +211,17 @@ impl Log {
     /// The first entry is returned whatever its size.
     pub(super) fn read(
         &self,
-        from: LogIndex,
-        to: LogIndex,
+        first_index: LogIndex,
+        last_index: LogIndex,
         entries_max: usize,
         bytes_max: usize,
     ) -> Vec<Entry> {
-        let start_offset = from.value().saturating_sub(self.first_entry_index());
+        let start_offset = first_index.value().saturating_sub(self.first_entry_index());
         let start_offset = to_usize(start_offset);
         let entries_in_range = self
             .entries
             .iter_from(start_offset)
-            .take_while(|entry| entry.index <= to.value())
+            .take_while(|entry| entry.index <= last_index.value())
             .take(entries_max);
         let mut total_bytes = 0_usize;
         let mut entries = Vec::new();
@@ -235,10 +236,14 @@ impl Log {
     }
 
     /// Returns the changes of the membership in `from..=to` that are in memory.
-    pub(super) fn changes(&self, from: LogIndex, to: LogIndex) -> impl Iterator<Item = Entry> {
-        let start_offset = to_usize(from.value().saturating_sub(self.first_entry_index()));
+    pub(super) fn membership_changes(
+        &self,
+        first_index: LogIndex,
+        last_index: LogIndex,
+    ) -> impl Iterator<Item = Entry> {
+        let start_offset = to_usize(first_index.value().saturating_sub(self.first_entry_index()));
         let entries_in_range =
-            self.entries.iter_from(start_offset).take_while(move |entry| entry.index <= to.value());
+            self.entries.iter_from(start_offset).take_while(move |entry| entry.index <= last_index.value());
         let changes =
             entries_in_range.filter(|entry| entry.get_entry_type() != eraftpb::EntryType::EntryNormal);
         changes.cloned().map(Entry::from_raft)
@@ -286,7 +291,7 @@ impl Log {
         let is_command = |entry: &&eraftpb::Entry| {
             entry.get_entry_type() == eraftpb::EntryType::EntryNormal && !entry.data.is_empty()
         };
-        recent_entries.find(is_command).map(|entry| from_field(entry.data.clone()))
+        recent_entries.find(is_command).map(|entry| field_to_bytes(entry.data.clone()))
     }
 
     /// Returns the index of the last entry.
@@ -323,9 +328,9 @@ impl Storage for Log {
         max_size: impl Into<Option<u64>>,
         context: GetEntriesContext,
     ) -> raft::Result<Vec<eraftpb::Entry>> {
-        let start = self.offset_of(low).ok_or(StorageError::Compacted)?;
-        let end = self.offset_of(high).ok_or(StorageError::Unavailable)?;
-        if end > self.entries.len() {
+        let start_offset = self.offset_of(low).ok_or(StorageError::Compacted)?;
+        let end_offset = self.offset_of(high).ok_or(StorageError::Unavailable)?;
+        if end_offset > self.entries.len() {
             return Err(StorageError::Unavailable.into());
         }
         // raft-rs accepts "temporarily unavailable" only when it reads entries for an append.
@@ -336,11 +341,11 @@ impl Storage for Log {
             return Err(StorageError::LogTemporarilyUnavailable.into());
         }
         let entries_max = if is_exhausted { ENTRIES_PER_FOLLOWER_MIN } else { usize::MAX };
-        let entry_count = end.saturating_sub(start).min(entries_max);
+        let entry_count = end_offset.saturating_sub(start_offset).min(entries_max);
         let bytes_max = max_size.into().unwrap_or(u64::MAX);
         let mut entries = Vec::new();
         let mut bytes = 0_u64;
-        for entry in self.entries.iter_from(start).take(entry_count) {
+        for entry in self.entries.iter_from(start_offset).take(entry_count) {
             entries.push(entry.clone());
             // An approximate size, to stop early. `limit_size` below applies the exact one.
             let length = raft::util::entry_approximate_size(entry);

@@ -34,7 +34,7 @@ use crate::base::time::Instant;
 
 /// Maximum number of committed entries that a node may have yet to apply when it takes over the leadership. raft-rs reads
 /// them all in one step before it campaigns, and the node could not serve before it has applied them.
-pub(super) const SUCCESSOR_BACKLOG_MAX: u64 = 100_000;
+pub(super) const TRANSFEREE_BACKLOG_MAX: u64 = 100_000;
 
 /// One member of a Raft group, as a sans-IO [`Machine`].
 ///
@@ -87,7 +87,7 @@ pub struct Raft {
     /// log.
     pub(super) committed_queue: VecDeque<Entry>,
     /// Index of the last committed entry that raft-rs has returned in a `Ready`.
-    pub(super) last_ready_commit_index: u64,
+    pub(super) applicable_index: u64,
     /// Whether the caller reads committed entries from the log at its own pace, instead of getting them as outputs.
     pub(super) caller_reads_entries: bool,
     /// Number of rejected messages, by reason.
@@ -145,14 +145,14 @@ impl Raft {
             pending_append_write: None,
             outstanding: OutstandingReadies::default(),
             reads: ReadRounds::start(id, boot),
-            promise: Promise::none(timing.election_timeout.start),
+            promise: Promise::expired(timing.election_timeout.start),
             installing_snapshot: None,
             pending_snapshot_record: None,
             unapplied_changes: VecDeque::new(),
             has_yielded: false,
             apply_work_in_step: 0,
             committed_queue: VecDeque::new(),
-            last_ready_commit_index: config.applied,
+            applicable_index: config.applied,
             caller_reads_entries: false,
             refusals: BTreeMap::new(),
             answered_heartbeat_at: SortedMap::new(),
@@ -177,17 +177,17 @@ impl Raft {
     /// Returns the last, persisted, commit and applied indexes.
     #[must_use]
     pub fn indexes(&self) -> Indexes {
-        let log = &self.raw.raft.raft_log;
+        let raft_log = &self.raw.raft.raft_log;
         let persisted = match self.pending_snapshot_record {
             // raft-rs already counts the installed snapshot as persisted, although its record is still being written.
             Some(pending) => pending.persisted_before,
-            None => LogIndex::new(log.persisted),
+            None => LogIndex::new(raft_log.persisted),
         };
         Indexes {
-            last: LogIndex::new(log.last_index()),
+            last: LogIndex::new(raft_log.last_index()),
             persisted,
-            commit: LogIndex::new(log.committed),
-            applied: LogIndex::new(log.applied),
+            commit: LogIndex::new(raft_log.committed),
+            applied: LogIndex::new(raft_log.applied),
         }
     }
 
@@ -249,14 +249,14 @@ impl Raft {
     /// Panics if an invariant is violated, which is a bug in this crate.
     pub fn assert_invariants(&self) {
         let Indexes { last, commit, applied, .. } = self.indexes();
-        let log = &self.raw.raft.raft_log;
-        let persisted = LogIndex::new(log.persisted);
+        let raft_log = &self.raw.raft.raft_log;
+        let persisted = LogIndex::new(raft_log.persisted);
         assert!(self.raw.store().snapshot_at().index <= commit, "a snapshot holds what is committed");
         assert!(applied <= commit, "applied {applied} is past the commit index {commit}");
         assert!(applied <= persisted, "applied {applied} is past what is durable, {persisted}");
         assert!(persisted <= last, "persisted {persisted} is past the end of the log {last}");
         assert!(commit <= last, "commit {commit} is past the end of the log {last}");
-        assert!(log.last_term() <= self.raw.raft.term, "the log is ahead of the term");
+        assert!(raft_log.last_term() <= self.raw.raft.term, "the log is ahead of the term");
         let is_leader = self.soft_state.role == Role::Leader;
         let names_itself = self.soft_state.leader.map(NodeId::value) == Some(self.raw.raft.id);
         assert_eq!(is_leader, names_itself, "a node leads exactly when it names itself as the leader");
@@ -266,7 +266,7 @@ impl Raft {
         let recipient = guard::Recipient {
             raw: &self.raw,
             is_log_durable: self.is_log_durable(),
-            has_promised: self.promise.holds(self.now),
+            has_promised_not_to_vote: self.promise.is_active(self.now),
         };
         if let Err(refusal) = guard::admit(&recipient, from, &message) {
             self.count_refusal(from, refusal);
@@ -277,7 +277,7 @@ impl Raft {
         }
         let Indexes { commit, applied, .. } = self.indexes();
         let unapplied_count = commit.value().saturating_sub(applied.value());
-        if message.body == Body::TimeoutNow && unapplied_count > SUCCESSOR_BACKLOG_MAX {
+        if message.body == Body::TimeoutNow && unapplied_count > TRANSFEREE_BACKLOG_MAX {
             // This node is too far behind to take over. The leader's transfer times out.
             return;
         }
@@ -314,11 +314,12 @@ impl Raft {
     /// Returns whether every entry that was ever appended is durable, including those that were replaced since.
     /// Entries that no `Ready` has returned yet are not durable.
     fn is_log_durable(&self) -> bool {
-        let log = &self.raw.raft.raft_log;
-        let has_no_unstable_data = log.unstable_entries().is_empty() && log.unstable_snapshot().is_none();
+        let raft_log = &self.raw.raft.raft_log;
+        let has_no_unstable_data =
+            raft_log.unstable_entries().is_empty() && raft_log.unstable_snapshot().is_none();
         let has_no_write_in_flight =
             self.pending_append_write.is_none() && self.pending_snapshot_record.is_none();
-        has_no_write_in_flight && has_no_unstable_data && log.persisted == log.last_index()
+        has_no_write_in_flight && has_no_unstable_data && raft_log.persisted == raft_log.last_index()
     }
 
     /// Counts a message that the caller has rejected, and reports it as [`Output::Refused`].
@@ -399,7 +400,7 @@ impl Raft {
     }
 
     fn update_soft_state(&mut self) {
-        let soft_state = SoftState::of(&self.raw.raft);
+        let soft_state = SoftState::from_raft(&self.raw.raft);
         if soft_state != self.soft_state {
             let stays_leader = soft_state.role == Role::Leader && soft_state.term == self.soft_state.term;
             self.soft_state = soft_state;
@@ -430,8 +431,9 @@ impl Raft {
         self.set_time(now);
         self.raw.mut_store().begin_step();
         let has_yielded = core::mem::take(&mut self.has_yielded);
-        let must_wait = self.promise.holds(now) || self.clock.is_election_waiting_for_sync(now, &self.raw);
-        let is_eligible = may_lead && self.raw.raft.promotable() && !self.is_far_behind();
+        let must_wait =
+            self.promise.is_active(now) || self.clock.is_election_waiting_for_sync(now, &self.raw);
+        let is_eligible = may_lead && self.raw.raft.promotable() && !self.has_large_apply_backlog();
         let may_campaign = is_eligible && !has_yielded && !must_wait;
         self.apply_work_in_step = 0;
         let has_skipped_campaign = self.clock.deliver_ticks(now, &mut self.raw, may_campaign);
@@ -542,5 +544,5 @@ impl fmt::Debug for Raft {
 }
 
 fn command_to_entry(command: Bytes) -> eraftpb::Entry {
-    eraftpb::Entry { data: payload::to_field(command), ..eraftpb::Entry::default() }
+    eraftpb::Entry { data: payload::bytes_to_field(command), ..eraftpb::Entry::default() }
 }

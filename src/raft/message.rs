@@ -14,7 +14,7 @@ use raft::eraftpb::{EntryType, MessageType};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::membership::{Change, Membership};
-use super::payload::{from_field, to_field};
+use super::payload::{bytes_to_field, field_to_bytes};
 use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::payload;
 
@@ -197,20 +197,20 @@ impl Body {
     fn from_raft(mut message: eraftpb::Message) -> Body {
         let commit = LogIndex::new(message.commit);
         let index = LogIndex::new(message.index);
-        let at = Position { index, term: Term::new(message.log_term) };
-        let context = from_field(message.take_context());
+        let position = Position { index, term: Term::new(message.log_term) };
+        let context = field_to_bytes(message.take_context());
         match message.get_msg_type() {
             MessageType::MsgAppend => {
                 let entries = message.take_entries().into_iter().map(Entry::from_raft).collect();
-                Body::Append { previous: at, commit, entries }
+                Body::Append { previous: position, commit, entries }
             }
             MessageType::MsgAppendResponse if message.reject => {
-                let hint = Position { index: LogIndex::new(message.reject_hint), term: at.term };
+                let hint = Position { index: LogIndex::new(message.reject_hint), term: position.term };
                 Body::AppendRejected { index, hint, commit }
             }
             MessageType::MsgAppendResponse => Body::AppendAccepted { index, commit },
-            MessageType::MsgRequestVote => Body::Vote(Ballot::from_raft(&message, at, &context)),
-            MessageType::MsgRequestPreVote => Body::PreVote(Ballot::from_raft(&message, at, &context)),
+            MessageType::MsgRequestVote => Body::Vote(Ballot::from_raft(&message, position, &context)),
+            MessageType::MsgRequestPreVote => Body::PreVote(Ballot::from_raft(&message, position, &context)),
             MessageType::MsgRequestVoteResponse => Body::VoteResponse(Verdict::from_raft(&message)),
             MessageType::MsgRequestPreVoteResponse => Body::PreVoteResponse(Verdict::from_raft(&message)),
             MessageType::MsgHeartbeat => Body::Heartbeat { commit, context },
@@ -263,12 +263,12 @@ impl Body {
             Body::Heartbeat { commit, context } => {
                 message.set_msg_type(MessageType::MsgHeartbeat);
                 message.commit = commit.value();
-                message.context = to_field(context);
+                message.context = bytes_to_field(context);
             }
             Body::HeartbeatResponse { commit, context } => {
                 message.set_msg_type(MessageType::MsgHeartbeatResponse);
                 message.commit = commit.value();
-                message.context = to_field(context);
+                message.context = bytes_to_field(context);
             }
             Body::TimeoutNow => message.set_msg_type(MessageType::MsgTimeoutNow),
         }
@@ -288,7 +288,7 @@ impl Ballot {
         message.commit = self.commit.index.value();
         message.commit_term = self.commit.term.value();
         if self.transfer {
-            message.context = to_field(Bytes::from_static(CAMPAIGN_TRANSFER));
+            message.context = bytes_to_field(Bytes::from_static(CAMPAIGN_TRANSFER));
         }
     }
 }
@@ -336,15 +336,15 @@ impl Entry {
     }
 
     pub(super) fn from_raft(mut entry: eraftpb::Entry) -> Entry {
-        let at = Position { index: LogIndex::new(entry.index), term: Term::new(entry.term) };
+        let position = Position { index: LogIndex::new(entry.index), term: Term::new(entry.term) };
         let content = match entry.get_entry_type() {
-            EntryType::EntryNormal => Content::Command(from_field(entry.take_data())),
+            EntryType::EntryNormal => Content::Command(field_to_bytes(entry.take_data())),
             EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
                 let change = Change::decode(entry.get_context());
                 Content::Change(change.expect("a change in the log was encoded here"))
             }
         };
-        Entry { at, content }
+        Entry { at: position, content }
     }
 
     pub(super) fn into_raft(self) -> eraftpb::Entry {
@@ -361,7 +361,7 @@ impl Content {
     pub(super) fn into_raft(self) -> eraftpb::Entry {
         let mut entry = eraftpb::Entry::default();
         match self {
-            Content::Command(command) => entry.data = to_field(command),
+            Content::Command(command) => entry.data = bytes_to_field(command),
             Content::Change(change) => {
                 entry.set_entry_type(EntryType::EntryConfChangeV2);
                 entry.context = change.encode().into();

@@ -49,7 +49,7 @@ impl OutstandingReadies {
 
     /// Returns the same `Ready`s as a restored raft-rs numbers them: it returns one `Ready` that is discarded, and then
     /// these.
-    pub(super) fn renumbered(&self) -> OutstandingReadies {
+    pub(super) fn renumbered_for_restore(&self) -> OutstandingReadies {
         let count = to_u64(self.last_entries.len());
         OutstandingReadies { last_raft_number: count.saturating_add(1), ..self.clone() }
     }
@@ -71,7 +71,7 @@ mod tests {
             [end(5), None, end(7)].map(|end| outstanding.push(outstanding.last_raft_number + 1, end));
         assert_eq!(numbers, [ReadyNumber(1), ReadyNumber(2), ReadyNumber(3)]);
         assert_eq!(outstanding.mark_durable(numbers[0]), 1);
-        let mut restored = outstanding.renumbered();
+        let mut restored = outstanding.renumbered_for_restore();
         assert_eq!(restored.last_entries().collect::<Vec<_>>(), [None, end(7)]);
         // The first one in raft-rs is the one that is thrown away; then come numbers 2 and 3 of ours.
         assert_eq!(restored.push(4, None), ReadyNumber(4));
@@ -87,7 +87,7 @@ mod tests {
             outstanding.push(number, end(number));
         }
         outstanding.mark_durable(ReadyNumber(8));
-        let mut restored = outstanding.renumbered();
+        let mut restored = outstanding.renumbered_for_restore();
         for late in [1, 7, 8] {
             assert!(
                 restored.mark_durable(ReadyNumber(late)) <= 1,

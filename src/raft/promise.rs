@@ -34,12 +34,12 @@ pub(super) struct Promise {
 }
 
 impl Promise {
-    /// Returns the state of a voter that has made no promise. `duration` is the shortest election timeout.
-    pub(super) fn none(duration: Duration) -> Promise {
-        Promise { duration, expires_at: Instant::ORIGIN }
+    /// Returns the state of a voter that has made no promise. `shortest_election_timeout` is the shortest election timeout.
+    pub(super) fn expired(shortest_election_timeout: Duration) -> Promise {
+        Promise { duration: shortest_election_timeout, expires_at: Instant::ORIGIN }
     }
 
-    pub(super) fn holds(&self, now: Instant) -> bool {
+    pub(super) fn is_active(&self, now: Instant) -> bool {
         now < self.expires_at
     }
 

@@ -20,7 +20,7 @@ use super::log::Log;
 /// Longest quiet interval, in heartbeat intervals.
 const QUIET_HEARTBEAT_INTERVALS_MAX: usize = 3;
 /// Minimum number of quiet intervals in the shortest election timeout.
-const QUIET_INTERVALS_PER_TIMEOUT: usize = 4;
+const QUIET_INTERVALS_PER_TIMEOUT_MIN: usize = 4;
 
 /// The leader's last round of heartbeats.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -46,7 +46,7 @@ impl HeartbeatRound {
             return 0;
         }
         let heartbeat_ticks = raft.heartbeat_timeout();
-        let quiet_interval_ticks = (raft.election_timeout() / QUIET_INTERVALS_PER_TIMEOUT)
+        let quiet_interval_ticks = (raft.election_timeout() / QUIET_INTERVALS_PER_TIMEOUT_MIN)
             .min(heartbeat_ticks * QUIET_HEARTBEAT_INTERVALS_MAX);
         let ticks_to_quiet_heartbeat = quiet_interval_ticks.saturating_sub(self.age_ticks);
         let ticks_to_regular_heartbeat = heartbeat_ticks.saturating_sub(raft.heartbeat_elapsed());

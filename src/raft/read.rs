@@ -44,23 +44,23 @@ impl ReadRounds {
     }
 
     /// Returns the heartbeat context that identifies a round.
-    fn context(&self, round: u64) -> Bytes {
-        let parts = [self.node.value(), self.boot.value(), round];
+    fn context(&self, round_number: u64) -> Bytes {
+        let parts = [self.node.value(), self.boot.value(), round_number];
         Bytes::from(parts.map(u64::to_le_bytes).concat())
     }
 
     /// Begins a round. Returns [`Output::ReadLost`] if this node is not the leader.
-    pub(super) fn begin(&mut self, round: u64, raw: &mut RawNode<Log>) -> Option<Output> {
+    pub(super) fn begin(&mut self, round_number: u64, raw: &mut RawNode<Log>) -> Option<Output> {
         if raw.raft.state != raft::StateRole::Leader {
-            return Some(Output::ReadLost { round });
+            return Some(Output::ReadLost { round: round_number });
         }
-        self.round = Some(Round { number: round, is_requested: false });
-        self.request_confirmation(raw);
+        self.round = Some(Round { number: round_number, is_requested: false });
+        self.request_confirmation_if_ready(raw);
         None
     }
 
     /// Asks the majority, as soon as an entry of this leader's term is committed.
-    pub(super) fn request_confirmation(&mut self, raw: &mut RawNode<Log>) {
+    pub(super) fn request_confirmation_if_ready(&mut self, raw: &mut RawNode<Log>) {
         if let Some(Round { number, is_requested: false }) = self.round
             && raw.raft.commit_to_current_term()
         {

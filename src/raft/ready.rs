@@ -18,7 +18,7 @@
 //!   receiver. The sort is stable, because the order of messages to one receiver matters.
 //!
 //! A node that starts, or that learns late what is committed, can have a million entries to apply. They are
-//! output a few at a time. When a step has done [`WORK_PER_STEP`], it ends, and the next step is due at once.
+//! output a few at a time. When a step has done [`APPLY_WORK_PER_STEP`], it ends, and the next step is due at once.
 //! In between, the driver can handle everything else.
 //!
 //! A short entry can change thousands of partitions, and only its execution shows how much work that is. So the node
@@ -35,17 +35,17 @@ use crate::base::knobs::Knob;
 
 /// Maximum work for committed entries in one step, unless the last one exceeds it. Each entry counts as 1, and its
 /// changes are [added](Raft::record_apply_work).
-const WORK_PER_STEP: usize = 2048;
+const APPLY_WORK_PER_STEP: usize = 2048;
 /// Maximum number of entries in one output. They count as work even if they are postponed, so they must not fill a step.
 const ENTRIES_PER_OUTPUT: usize = 128;
 
 /// Backlog of committed entries above which a node does not campaign.
-const CANDIDATE_BACKLOG_MAX: usize = 4 * WORK_PER_STEP;
+const CANDIDATE_BACKLOG_MAX: usize = 4 * APPLY_WORK_PER_STEP;
 
 impl Raft {
     /// Takes everything that is ready from raft-rs, and converts it into outputs.
     pub(super) fn collect_ready(&mut self) {
-        self.reads.request_confirmation(&mut self.raw);
+        self.reads.request_confirmation_if_ready(&mut self.raw);
         self.leave_joint_consensus();
         while self.raw.has_ready() {
             let mut ready = self.raw.ready();
@@ -66,7 +66,7 @@ impl Raft {
             if !entries.is_empty() {
                 self.pending_append_write = Some(number);
             }
-            let hard_state = ready.hs().map(from_hard_state);
+            let hard_state = ready.hs().map(hard_state_from_raft);
             self.track_vote_write(number, hard_state);
             self.outputs.push_back(Output::Persist(Persist {
                 number,
@@ -75,13 +75,13 @@ impl Raft {
                 hard_state,
                 must_sync: ready.must_sync(),
             }));
-            self.send_all(ready.take_messages(), self.pending_vote_write);
+            self.output_messages(ready.take_messages(), self.pending_vote_write);
             let is_heartbeat_response =
                 |message: &eraftpb::Message| message.get_msg_type() == MessageType::MsgHeartbeatResponse;
             let (heartbeat_responses, messages_after_write) =
                 ready.take_persisted_messages().into_iter().partition(is_heartbeat_response);
-            self.send_all(heartbeat_responses, self.pending_vote_write);
-            self.send_all(messages_after_write, Some(number));
+            self.output_messages(heartbeat_responses, self.pending_vote_write);
+            self.output_messages(messages_after_write, Some(number));
             for read_state in ready.take_read_states() {
                 self.outputs
                     .extend(self.reads.confirm(&read_state.request_ctx, LogIndex::new(read_state.index)));
@@ -91,12 +91,12 @@ impl Raft {
             let has_more_committed =
                 last_committed.is_some_and(|index| self.raw.raft.raft_log.has_next_entries_since(index));
             if let Some(index) = last_committed {
-                self.last_ready_commit_index = index;
+                self.applicable_index = index;
             } else if let Some(index) = snapshot_index {
-                self.last_ready_commit_index = index.value();
+                self.applicable_index = index.value();
             }
             let committed: Vec<Entry> = committed.into_iter().map(Entry::from_raft).collect();
-            self.track_changes(&committed);
+            self.track_membership_changes(&committed);
             if self.caller_reads_entries {
                 self.record_apply_work(committed.len());
             } else {
@@ -111,7 +111,7 @@ impl Raft {
                 self.raw.on_persist_ready(raft_rs_number);
                 self.raw.advance_apply_to(index.value());
             }
-            self.reads.request_confirmation(&mut self.raw);
+            self.reads.request_confirmation_if_ready(&mut self.raw);
             if has_more_committed {
                 // The work for these entries is known only after they are applied.
                 break;
@@ -126,14 +126,14 @@ impl Raft {
             None => LogIndex::new(self.raw.raft.raft_log.persisted).min(self.raw.store().start().index),
         };
         self.pending_snapshot_record = Some(PendingSnapshotRecord { ready: number, persisted_before });
-        self.raw.mut_store().replace(snapshot);
+        self.raw.mut_store().reset_to_snapshot(snapshot);
         self.unapplied_changes.retain(|(at, _)| at.index > snapshot.at.index);
         self.outputs.push_back(Output::Membership(snapshot.membership.clone()));
     }
 
     /// Outputs the next committed entries, at most as many as fit into this step.
     pub(super) fn output_committed(&mut self) {
-        let budget = Knob::AppliedPerStep.or(WORK_PER_STEP) - self.apply_work_in_step;
+        let budget = Knob::AppliedPerStep.or(APPLY_WORK_PER_STEP) - self.apply_work_in_step;
         let count = self.committed_queue.len().min(budget).min(ENTRIES_PER_OUTPUT);
         self.apply_work_in_step += count;
         self.outputs.push_back(Output::Commit(self.committed_queue.drain(..count).collect()));
@@ -154,7 +154,7 @@ impl Raft {
 
     /// Returns the index up to which entries are committed and durable, so that they may be applied.
     pub(crate) fn applicable_index(&self) -> LogIndex {
-        LogIndex::new(self.last_ready_commit_index)
+        LogIndex::new(self.applicable_index)
     }
 
     /// Returns up to `entries_max` [applicable](Self::applicable_index) entries after an index, with at most `bytes_max` bytes unless the first one is larger.
@@ -169,8 +169,8 @@ impl Raft {
 
     /// Returns whether the caller has too many committed entries to apply for this node to campaign. raft-rs would read all of
     /// them in one step before the campaign.
-    pub(super) fn is_far_behind(&self) -> bool {
-        let unapplied_count = self.last_ready_commit_index.saturating_sub(self.raw.raft.raft_log.applied);
+    pub(super) fn has_large_apply_backlog(&self) -> bool {
+        let unapplied_count = self.applicable_index.saturating_sub(self.raw.raft.raft_log.applied);
         self.caller_reads_entries
             && usize::try_from(unapplied_count)
                 .is_ok_and(|unapplied_count| unapplied_count > CANDIDATE_BACKLOG_MAX)
@@ -188,7 +188,7 @@ impl Raft {
 
     /// Returns whether the committed entries that are not applied yet have to wait for the next step.
     pub(crate) fn is_step_full(&self) -> bool {
-        self.apply_work_in_step > Knob::AppliedPerStep.or(WORK_PER_STEP)
+        self.apply_work_in_step > Knob::AppliedPerStep.or(APPLY_WORK_PER_STEP)
     }
 
     /// Returns whether anything but committed entries is ready.
@@ -206,14 +206,13 @@ impl Raft {
 
     /// Returns whether this step has done enough work for committed entries, and more of them are left.
     pub(super) fn must_yield(&self) -> bool {
-        let has_unreturned_entries =
-            || self.raw.raft.raft_log.has_next_entries_since(self.last_ready_commit_index);
-        self.apply_work_in_step >= Knob::AppliedPerStep.or(WORK_PER_STEP)
+        let has_unreturned_entries = || self.raw.raft.raft_log.has_next_entries_since(self.applicable_index);
+        self.apply_work_in_step >= Knob::AppliedPerStep.or(APPLY_WORK_PER_STEP)
             && (!self.committed_queue.is_empty() || has_unreturned_entries())
     }
 
     /// Remembers committed changes of the membership until they are applied.
-    fn track_changes(&mut self, committed: &[Entry]) {
+    fn track_membership_changes(&mut self, committed: &[Entry]) {
         let change_in = |entry: &Entry| match &entry.content {
             Content::Change(change_in) => Some((entry.at, change_in.clone())),
             Content::Command(_) => None,
@@ -233,13 +232,13 @@ impl Raft {
     }
 
     /// Outputs messages that may be sent once the `Ready` in `after` is durable, or at once if it is `None`.
-    fn send_all(&mut self, mut messages: Vec<eraftpb::Message>, after: Option<ReadyNumber>) {
+    fn output_messages(&mut self, mut messages: Vec<eraftpb::Message>, after: Option<ReadyNumber>) {
         messages.sort_by_key(|message| message.to);
         for message in messages {
             if message.get_msg_type() == MessageType::MsgSnapshot {
                 let to = NodeId::new(message.to).expect("raft-rs addresses its messages");
                 let is_term_durable = after.is_none();
-                self.offer_snapshot(to, is_term_durable);
+                self.request_snapshot_transfer(to, is_term_durable);
                 continue;
             }
             let message = Message::from_raft(message);
@@ -248,7 +247,7 @@ impl Raft {
     }
 }
 
-fn from_hard_state(hard_state: &eraftpb::HardState) -> HardState {
+fn hard_state_from_raft(hard_state: &eraftpb::HardState) -> HardState {
     HardState {
         term: Term::new(hard_state.term),
         vote: NodeId::new(hard_state.vote),

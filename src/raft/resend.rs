@@ -58,13 +58,13 @@ impl Raft {
         // The only error is a message from a non-member, and the guard has rejected those.
         let _ = self.raw.step(message.into_raft(from));
         if let Some(state) = state_to_restore {
-            self.resume_sending(from, state);
+            self.restore_progress_state(from, state);
             if is_first_since_heartbeat {
                 self.probe_log_end(from);
             }
         }
         if let Some(accepted_index) = accepted_index {
-            self.resend_if_lost(from, accepted_index);
+            self.resend_probe_if_lost(from, accepted_index);
         }
     }
 
@@ -82,7 +82,7 @@ impl Raft {
         if barrier_index.is_some_and(|barrier_index| barrier_index <= index) {
             self.append_barriers.remove(&from);
         }
-        let Some(progress) = self.progress_of(from) else { return true };
+        let Some(progress) = self.progress_mut(from) else { return true };
         let is_rejection = matches!(message.body, Body::AppendRejected { .. });
         let interrupts_appends =
             is_rejection && progress.state == ProgressState::Replicate && index.value() > progress.matched;
@@ -102,7 +102,7 @@ impl Raft {
         true
     }
 
-    fn progress_of(&mut self, follower: NodeId) -> Option<&mut raft::Progress> {
+    fn progress_mut(&mut self, follower: NodeId) -> Option<&mut raft::Progress> {
         if self.raw.raft.state != StateRole::Leader {
             return None;
         }
@@ -123,7 +123,7 @@ impl Raft {
     /// state.
     fn withhold_entries(&mut self, from: NodeId) -> Option<ProgressState> {
         let first_index = self.raw.raft.raft_log.first_index();
-        let progress = self.progress_of(from)?;
+        let progress = self.progress_mut(from)?;
         let needs_snapshot = progress.next_idx < first_index;
         let awaits_response = progress.is_paused() && progress.state != ProgressState::Snapshot;
         if !awaits_response || needs_snapshot {
@@ -132,8 +132,8 @@ impl Raft {
         Some(mem::replace(&mut progress.state, ProgressState::Snapshot))
     }
 
-    fn resume_sending(&mut self, to: NodeId, state: ProgressState) {
-        if let Some(progress) = self.progress_of(to) {
+    fn restore_progress_state(&mut self, to: NodeId, state: ProgressState) {
+        if let Some(progress) = self.progress_mut(to) {
             progress.state = state;
             progress.paused = state == ProgressState::Probe;
         }
@@ -141,17 +141,17 @@ impl Raft {
 
     /// Sends an append without entries, which arrives after those in flight.
     fn probe_log_end(&mut self, to: NodeId) {
-        if let Some(next_index) = self.progress_of(to).map(|progress| progress.next_idx) {
+        if let Some(next_index) = self.progress_mut(to).map(|progress| progress.next_idx) {
             self.send_empty_append(to, next_index - 1);
         }
     }
 
     /// Sends an append without entries after this index. Returns `false` if the log no longer has that entry.
-    fn send_empty_append(&mut self, to: NodeId, index: u64) -> bool {
+    fn send_empty_append(&mut self, to: NodeId, previous_index: u64) -> bool {
         let raft = &mut self.raw.raft;
-        let Ok(log_term) = raft.raft_log.term(index) else { return false };
+        let Ok(previous_term) = raft.raft_log.term(previous_index) else { return false };
         // raft-rs reports term 0 for an index outside its log.
-        if log_term == 0 || raft.state != StateRole::Leader {
+        if previous_term == 0 || raft.state != StateRole::Leader {
             return false;
         }
         let mut message = eraftpb::Message::default();
@@ -159,16 +159,16 @@ impl Raft {
         message.from = raft.id;
         message.to = to.value();
         message.term = raft.term;
-        message.index = index;
-        message.log_term = log_term;
+        message.index = previous_index;
+        message.log_term = previous_term;
         message.commit = raft.raft_log.committed;
         raft.msgs.push(message);
         true
     }
 
     /// Sends a single probing append again, if the follower's log ends before it.
-    fn resend_if_lost(&mut self, to: NodeId, accepted_index: LogIndex) {
-        let Some(progress) = self.progress_of(to) else { return };
+    fn resend_probe_if_lost(&mut self, to: NodeId, accepted_index: LogIndex) {
+        let Some(progress) = self.progress_mut(to) else { return };
         let is_lost =
             progress.state == ProgressState::Probe && progress.next_idx == accepted_index.value() + 1;
         if is_lost && progress.paused {

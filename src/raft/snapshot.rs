@@ -29,7 +29,7 @@ use super::{BIRTH, Output};
 use crate::base::id::{LogIndex, NodeId, Term};
 
 impl Raft {
-    /// Checks whether this node would install a snapshot at position `at` that `from` sends in `term`.
+    /// Checks whether this node would install a snapshot at position `position` that `from` sends in `term`.
     ///
     /// Call this before storing the first chunk, and again before restoring the state machine.
     ///
@@ -41,7 +41,7 @@ impl Raft {
         &self,
         from: NodeId,
         term: Term,
-        at: Position,
+        position: Position,
         membership: &Membership,
     ) -> Result<(), Refusal> {
         let raft = &self.raw.raft;
@@ -49,9 +49,11 @@ impl Raft {
         if !is_from_leader || raft.state != StateRole::Follower {
             return Err(Refusal::NotFromLeader);
         }
-        admit_contents(self.id(), term, at, membership)?;
-        let log = &raft.raft_log;
-        if at.index.value() <= log.committed || log.match_term(at.index.value(), at.term.value()) {
+        check_snapshot_metadata(self.id(), term, position, membership)?;
+        let raft_log = &raft.raft_log;
+        if position.index.value() <= raft_log.committed
+            || raft_log.match_term(position.index.value(), position.term.value())
+        {
             return Err(Refusal::SnapshotBehind);
         }
         Ok(())
@@ -70,16 +72,16 @@ impl Raft {
         message.from = from.value();
         message.to = self.raw.raft.id;
         message.term = term.value();
-        message.set_snapshot(into_raft(&snapshot));
+        message.set_snapshot(snapshot_to_raft(&snapshot));
         self.installing_snapshot = Some(snapshot);
         // The snapshot contains these entries: it is admitted only if it ends after all that is committed.
         self.committed_queue.clear();
         self.raw.step(message).expect("raft-rs knows its leader");
     }
 
-    /// Commits the log up to `at`, the position of a snapshot from the leader. The log must contain that position.
-    pub(crate) fn commit_snapshot(&mut self, at: Position) {
-        self.raw.raft.raft_log.commit_to(at.index.value());
+    /// Commits the log up to `position`, the position of a snapshot from the leader. The log must contain that position.
+    pub(crate) fn commit_snapshot(&mut self, position: Position) {
+        self.raw.raft.raft_log.commit_to(position.index.value());
     }
 
     /// Commits a leader's log up to an index that was applied before its election, so that it can build a snapshot there.
@@ -103,11 +105,16 @@ impl Raft {
 
     /// Removes entries from memory that a durable snapshot of this node replaces.
     ///
-    /// The last `retained` entries up to `at` stay in memory, for followers that are only a little behind.
-    pub(super) fn handle_compact(&mut self, at: Position, membership: &Membership, retained: u64) {
-        self.raw.mut_store().record_snapshot(at, membership);
+    /// The last `retained_count` entries up to `position` stay in memory, for followers that are only a little behind.
+    pub(super) fn handle_compact(
+        &mut self,
+        position: Position,
+        membership: &Membership,
+        retained_count: u64,
+    ) {
+        self.raw.mut_store().record_snapshot(position, membership);
         let applied = self.raw.raft.raft_log.applied;
-        let last_removed = LogIndex::new(at.index.value().min(applied).saturating_sub(retained));
+        let last_removed = LogIndex::new(position.index.value().min(applied).saturating_sub(retained_count));
         self.raw.mut_store().compact(last_removed);
     }
 
@@ -120,7 +127,7 @@ impl Raft {
     }
 
     /// Requests a snapshot for the follower `to`, which needs entries that are no longer in memory.
-    pub(super) fn offer_snapshot(&mut self, to: NodeId, is_term_durable: bool) {
+    pub(super) fn request_snapshot_transfer(&mut self, to: NodeId, is_term_durable: bool) {
         if is_term_durable {
             self.outputs.push_back(Output::SendSnapshot { to });
         } else {
@@ -140,7 +147,7 @@ impl Raft {
 pub fn admit_first_snapshot(
     own_id: NodeId,
     term: Term,
-    at: Position,
+    position: Position,
     membership: &Membership,
 ) -> Result<(), Refusal> {
     // The limit for indexes also keeps arithmetic with terms from overflowing.
@@ -148,12 +155,17 @@ pub fn admit_first_snapshot(
     if !membership.learners().contains(&own_id) || !is_term_plausible {
         return Err(Refusal::MalformedSnapshot);
     }
-    admit_contents(own_id, term, at, membership)
+    check_snapshot_metadata(own_id, term, position, membership)
 }
 
-fn admit_contents(own_id: NodeId, term: Term, at: Position, membership: &Membership) -> Result<(), Refusal> {
-    let is_index_valid = BIRTH.index < at.index && at.index.value() <= INDEX_MAX;
-    let is_term_valid = Term::new(1) <= at.term && at.term <= term;
+fn check_snapshot_metadata(
+    own_id: NodeId,
+    term: Term,
+    position: Position,
+    membership: &Membership,
+) -> Result<(), Refusal> {
+    let is_index_valid = BIRTH.index < position.index && position.index.value() <= INDEX_MAX;
+    let is_term_valid = Term::new(1) <= position.term && position.term <= term;
     // raft-rs ignores a snapshot whose members do not include this node.
     let is_membership_valid = membership.contains(own_id) && membership.is_sound();
     if is_index_valid && is_term_valid && is_membership_valid {
@@ -163,7 +175,7 @@ fn admit_contents(own_id: NodeId, term: Term, at: Position, membership: &Members
     }
 }
 
-fn into_raft(snapshot: &Snapshot) -> eraftpb::Snapshot {
+fn snapshot_to_raft(snapshot: &Snapshot) -> eraftpb::Snapshot {
     let mut raft_snapshot = eraftpb::Snapshot::default();
     let metadata = raft_snapshot.mut_metadata();
     metadata.index = snapshot.at.index.value();

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::machine::SUCCESSOR_BACKLOG_MAX;
+use super::machine::TRANSFEREE_BACKLOG_MAX;
 use super::*;
 use crate::base::id::{BootId, LogIndex, NodeId, Term};
 use crate::base::machine::Machine;
@@ -113,7 +113,7 @@ fn only_a_leader_restores_a_commit_index_and_only_at_an_inherited_entry() {
 
 #[test]
 fn follower_with_a_long_backlog_ignores_a_leadership_transfer() {
-    for (backlog, role) in [(1, Role::Candidate), (SUCCESSOR_BACKLOG_MAX + 1, Role::Follower)] {
+    for (backlog, role) in [(1, Role::Candidate), (TRANSFEREE_BACKLOG_MAX + 1, Role::Follower)] {
         let mut raft = follower(1 + backlog, LogIndex::new(1 + backlog));
         hand_over(&mut raft);
         assert_eq!(raft.standing().role, role);
