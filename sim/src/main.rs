@@ -54,16 +54,16 @@ enum Command {
     Component(World),
     /// Test the simulator and the releases (for contributors).
     #[command(subcommand)]
-    Dev(Dev),
+    Dev(DevCommand),
     // Earlier releases have these commands at the top level.
     #[command(flatten)]
-    ReleasedComponent(World),
+    TopLevelComponent(World),
     #[command(flatten)]
-    ReleasedDev(Dev),
+    TopLevelDev(DevCommand),
 }
 
 #[derive(Subcommand)]
-enum Dev {
+enum DevCommand {
     /// Run seeds until one fails, shrink it, and print the result as one line of JSON.
     Hunt(cli::hunt::Arguments),
     /// Inject known bugs, one at a time, and check that each is detected.
@@ -85,7 +85,7 @@ fn main() -> ExitCode {
         // A panic in a world is reported as a violation. Panics of redb on a damaged disk are contained.
         std::panic::set_hook(Box::new(|_| {}));
     }
-    match run(parse()) {
+    match run(parse_command()) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(1),
         Err(error) => {
@@ -95,9 +95,10 @@ fn main() -> ExitCode {
     }
 }
 
-fn parse() -> Command {
+fn parse_command() -> Command {
     let program = Arguments::command().mut_subcommands(|command| {
-        let is_grouped = World::has_subcommand(command.get_name()) || Dev::has_subcommand(command.get_name());
+        let is_grouped =
+            World::has_subcommand(command.get_name()) || DevCommand::has_subcommand(command.get_name());
         command.hide(is_grouped)
     });
     let arguments = Arguments::from_arg_matches(&program.get_matches()).unwrap_or_else(|error| error.exit());
@@ -114,11 +115,11 @@ fn run(command: Command) -> Result<bool, String> {
         Command::Shrink(arguments) => cli::shrink::run(&arguments),
         Command::Inevitable(arguments) => cli::inevitable::run(&arguments),
         Command::Merge(arguments) => cli::merge::run(&arguments),
-        Command::Component(world) | Command::ReleasedComponent(world) => cli::worlds::run(world),
-        Command::Dev(command) | Command::ReleasedDev(command) => match command {
-            Dev::Hunt(arguments) => cli::hunt::run(&arguments),
-            Dev::Mutants(arguments) => cli::mutants::run(&arguments),
-            Dev::Releases(arguments) => cli::releases::run(&arguments),
+        Command::Component(world) | Command::TopLevelComponent(world) => cli::worlds::run(world),
+        Command::Dev(command) | Command::TopLevelDev(command) => match command {
+            DevCommand::Hunt(arguments) => cli::hunt::run(&arguments),
+            DevCommand::Mutants(arguments) => cli::mutants::run(&arguments),
+            DevCommand::Releases(arguments) => cli::releases::run(&arguments),
         },
     }
 }

@@ -94,7 +94,7 @@ impl Chaos {
             }
             plan.history
         });
-        if let Some(text) = journal.with_plan(|plan| plan.describe_history()) {
+        if let Some(text) = journal.with_plan(|plan| plan.describe_history_limit()) {
             journal.log_event(Lane::World, format!("begins: {text}"));
         }
         let history_knob = history_limit.map(|change_count| (Knob::HistoryChanges, change_count));
@@ -133,7 +133,7 @@ impl Chaos {
                 context.journal.with_plan(|plan| generator.shorten_at_takeover(plan_time, &targets, plan));
             if let Some(ShortenedFault { window_ids, ends_at }) = shortened {
                 let remaining_ms = ends_at - plan_time;
-                schedule.end(now + remaining_ms, |window| window_ids.contains(&window.id));
+                schedule.end_faults(now + remaining_ms, |window| window_ids.contains(&window.id));
             }
             let new_faults = context.journal.with_plan(|plan| {
                 let first_new_index = plan.faults.len();
@@ -147,7 +147,7 @@ impl Chaos {
     /// Ends a period and its faults.
     pub(super) fn end_period(&mut self, period_id: u64, schedule: &mut Schedule) {
         for period in self.active_periods.extract_if(.., |period| period.id == period_id) {
-            schedule.end(self.context.journal.now(), |window| period.fault_ids.contains(&window.id));
+            schedule.end_faults(self.context.journal.now(), |window| period.fault_ids.contains(&window.id));
         }
         if self.active_periods.is_empty() {
             // Restore the default limit of the history.

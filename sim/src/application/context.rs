@@ -19,7 +19,7 @@ use super::hooks::route_panics_to;
 use super::journal::Journal;
 use super::kernel::Kernel;
 use super::messages::Messages;
-use super::settings::{ANY_PORT, ISSUER, advertised_address, ip_address};
+use super::settings::{ANY_PORT, ISSUER_INDEX, advertised_address, ip_address};
 use super::system::{InstallSystem, System};
 use crate::cluster::app::LimitsByIndex;
 use crate::cluster::world::hosts::pause::PauseGate;
@@ -175,7 +175,7 @@ impl Context {
 /// Credentials are cached, so only the first run issues them. Issuing creates `HashMap`s, which changes the hash keys of all later
 /// maps on the same thread. So issuing runs on another thread, and the first run does not differ from the others.
 pub(super) fn credentials(caller: Caller) -> Credentials {
-    std::thread::scope(|scope| scope.spawn(|| identities::credentials(caller, ISSUER)).join())
+    std::thread::scope(|scope| scope.spawn(|| identities::credentials(caller, ISSUER_INDEX)).join())
         .expect("the simulator's authority issues any certificate")
 }
 

@@ -52,7 +52,7 @@ impl Explanation {
             return Explanation::without_reruns(original);
         }
         let seed = original.plan.seed;
-        let original = runner.after_warm_up(original, || runner.run_seed(seed));
+        let original = runner.rerun_if_cold(original, || runner.run_seed(seed));
         let nondeterminism = detect_nondeterminism(runner, &original);
         let shrunk = match &nondeterminism {
             // One run of each plan is enough.

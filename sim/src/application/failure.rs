@@ -57,11 +57,11 @@ impl Failure {
         }
         let fault_lines =
             shown_run.started_faults.iter().map(|window| describe_fault(&shown_run.plan, window));
-        let history_line = shown_run.plan.describe_history().map(|text| format!("  {text}"));
+        let history_line = shown_run.plan.describe_history_limit().map(|text| format!("  {text}"));
         sections.push(format_section("Faults", fault_lines.chain(history_line)));
         sections.push(format_section(
             "Last events",
-            shown_run.log.last_events(|lane| shown_run.plan.label(lane)).into_iter(),
+            shown_run.log.last_events(|lane| shown_run.plan.lane_label(lane)).into_iter(),
         ));
         if let Some(backtrace) = &failure_of(shown_run).backtrace {
             sections.push(format!("Backtrace:\n{backtrace}"));
@@ -201,7 +201,7 @@ fn describe_fault(plan: &Plan, window: &Window) -> String {
     let end = if window.ends == OPEN_ENDED { "the end".to_owned() } else { format_seconds(window.ends) };
     let is_scripted = window.id >= FIRST_SCRIPTED_ID;
     let suffix = if is_scripted { " (scripted)" } else { "" };
-    format!("{start:>10} to {end:>9}  {}{suffix}", plan.describe(&window.fault))
+    format!("{start:>10} to {end:>9}  {}{suffix}", plan.describe_fault(&window.fault))
 }
 
 fn format_section(title: &str, lines: impl Iterator<Item = String>) -> String {

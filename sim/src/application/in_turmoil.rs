@@ -18,7 +18,7 @@ use rivven_cluster::quic::{
 use rivven_cluster::rng::Seed;
 use rivven_cluster::{Client, ClientConfig, RaftNode, StateMachine};
 
-use super::settings::{ANY_PORT, Configure, ISSUER, initial_config, ip_address, shape_of};
+use super::settings::{ANY_PORT, Configure, ISSUER_INDEX, default_shape, initial_config, ip_address};
 use crate::cluster::checkers::Checkers;
 use crate::cluster::world::hosts::boxed_disk::with_boxed_disk;
 use crate::cluster::world::hosts::hardware::Hardware;
@@ -99,7 +99,7 @@ impl TurmoilCluster {
         assert!(!names.is_empty(), "a cluster needs a host");
         let root_seed = Seed::new(seed);
         // The parameters of the run, such as the store and the latencies of the disks.
-        let shape = shape_of(to_u64(names.len()));
+        let shape = default_shape(to_u64(names.len()));
         let mut members = Vec::new();
         for name in &names {
             match format!("{name}:{PORT}").parse() {
@@ -151,7 +151,7 @@ impl TurmoilCluster {
         let config = ClientConfig { addresses: self.shared.addresses(), timeout: Duration::from_secs(10) };
         Client::open(
             &self.shared.open_environment(host, ANY_PORT)?,
-            &credentials(Caller::Client, ISSUER),
+            &credentials(Caller::Client, ISSUER_INDEX),
             config,
         )
     }
@@ -185,14 +185,14 @@ impl TurmoilCluster {
             clock: hardware.clock.clone(),
         };
         let bind_address = SocketAddr::new(turmoil::lookup(host), PORT);
-        let node_credentials = credentials(Caller::Node(config.id), ISSUER);
+        let node_credentials = credentials(Caller::Node(config.id), ISSUER_INDEX);
         // The node needs no directory, because `parts` contains its open disk.
         let unused_data_directory = PathBuf::new();
         let builder = NodeBuilder::new(config, bind_address, unused_data_directory, node_credentials);
         let shared = Arc::clone(&self.shared);
         let host = host.to_owned();
         let open_client_socket = move |address: SocketAddr| shared.open_environment(&host, address.port());
-        let operator_credentials = credentials(Caller::Operator, ISSUER);
+        let operator_credentials = credentials(Caller::Operator, ISSUER_INDEX);
         let no_observer = ();
         RaftNode::start_simulated(
             builder,

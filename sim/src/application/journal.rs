@@ -341,9 +341,9 @@ impl Journal {
         tally.seed_count = 1;
         tally.simulated_ms = now;
         for window in started_faults {
-            tally.faults += 1;
+            tally.fault_count += 1;
             if effects.had(window.id) {
-                tally.effective_faults += 1;
+                tally.effective_fault_count += 1;
                 // A fault that is still active counts until now.
                 let length_ms = window.ends.min(now) - window.begins;
                 tally.longest_fault_ms = tally.longest_fault_ms.max(length_ms);
@@ -353,7 +353,7 @@ impl Journal {
 
     /// Records the start of a fault if `is_start`, and otherwise its end.
     pub(super) fn record_fault(&self, window: &Window, is_start: bool) {
-        let description = self.with_plan(|plan| plan.describe(&window.fault));
+        let description = self.with_plan(|plan| plan.describe_fault(&window.fault));
         self.log_event(Lane::World, format!("{}: {description}", if is_start { "begins" } else { "ends" }));
         let started_faults = &mut lock(&self.state).outcome.started_faults;
         if is_start {
@@ -434,7 +434,7 @@ impl Outcome {
     }
 
     pub(super) fn log_text(&self) -> String {
-        self.log.to_text(|lane| self.plan.label(lane))
+        self.log.to_text(|lane| self.plan.lane_label(lane))
     }
 
     /// Returns the hash of the trace after the last step, or 0 if there was no step.

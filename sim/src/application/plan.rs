@@ -13,7 +13,7 @@ use crate::kit::report::Lane;
 use crate::kit::search::shrink::Shrink;
 
 /// Version of the file format.
-const FORMAT: u64 = 1;
+const FORMAT_VERSION: u64 = 1;
 /// IDs from this one on belong to scripted faults.
 pub(super) const FIRST_SCRIPTED_ID: u64 = 1_000_000_000;
 
@@ -83,7 +83,7 @@ pub(super) struct Plan {
 pub(super) enum PlanError {
     #[error("{0}; use the JSON file that a failure names")]
     Syntax(#[from] serde_json::Error),
-    #[error("it has format {0}, but this version reads only format {FORMAT}")]
+    #[error("it has format {0}, but this version reads only format {FORMAT_VERSION}")]
     Format(u64),
     #[error("it is for {found} hosts, but the simulation has {expected}")]
     Hosts { found: u64, expected: u64 },
@@ -92,12 +92,19 @@ pub(super) enum PlanError {
 }
 
 impl Plan {
-    pub(super) fn empty(seed: u64, hosts: u64) -> Plan {
-        Plan { format: FORMAT, seed, hosts, added_hosts: Vec::new(), history: None, faults: Vec::new() }
+    pub(super) fn empty(seed: u64, host_count: u64) -> Plan {
+        Plan {
+            format: FORMAT_VERSION,
+            seed,
+            hosts: host_count,
+            added_hosts: Vec::new(),
+            history: None,
+            faults: Vec::new(),
+        }
     }
 
     /// Parses the plan of a simulation with this number of hosts, and warns of unknown fields in its faults.
-    pub(super) fn parse(text: &str, hosts: u64) -> Result<Plan, PlanError> {
+    pub(super) fn parse(text: &str, host_count: u64) -> Result<Plan, PlanError> {
         #[derive(Deserialize)]
         struct Header {
             format: u64,
@@ -105,19 +112,19 @@ impl Plan {
         // Some editors begin a file with a byte order mark.
         let text = text.trim_start_matches('\u{feff}');
         let Header { format } = serde_json::from_str(text)?;
-        if format != FORMAT {
+        if format != FORMAT_VERSION {
             return Err(PlanError::Format(format));
         }
-        let (plan, unknown_fields) = Plan::decode(text)?;
-        if plan.hosts != hosts {
-            return Err(PlanError::Hosts { found: plan.hosts, expected: hosts });
+        let (plan, unknown_fields) = Plan::deserialize_with_unknown_fields(text)?;
+        if plan.hosts != host_count {
+            return Err(PlanError::Hosts { found: plan.hosts, expected: host_count });
         }
         for (index, window) in plan.faults.iter().enumerate() {
             let is_duplicate = plan.faults[..index].iter().any(|earlier| earlier.id == window.id);
             let problem = if is_duplicate {
                 Some("has the ID of another one".to_owned())
             } else {
-                describe_invalid_fault(window, hosts + to_u64(plan.added_hosts.len()))
+                describe_invalid_fault(window, host_count + to_u64(plan.added_hosts.len()))
             };
             if let Some(problem) = problem {
                 return Err(PlanError::Fault { id: window.id, problem });
@@ -130,7 +137,7 @@ impl Plan {
     }
 
     /// Returns a plan with the paths of the fields that it ignores.
-    fn decode(text: &str) -> Result<(Plan, Vec<String>), serde_json::Error> {
+    fn deserialize_with_unknown_fields(text: &str) -> Result<(Plan, Vec<String>), serde_json::Error> {
         let mut json = serde_json::Deserializer::from_str(text);
         let mut unknown_fields = Vec::new();
         let plan = serde_ignored::deserialize(&mut json, |field| unknown_fields.push(field.to_string()))?;
@@ -166,13 +173,13 @@ impl Plan {
     }
 
     /// Names a lane, for a column of the log.
-    pub(super) fn label(&self, lane: Lane) -> String {
+    pub(super) fn lane_label(&self, lane: Lane) -> String {
         let name = if let Lane::Application(host) = lane { self.added_host_name(host) } else { None };
         name.map_or_else(|| lane.to_string(), str::to_owned)
     }
 
     /// Describes a fault, with the names of the added hosts among its nodes.
-    pub(super) fn describe(&self, fault: &Fault) -> String {
+    pub(super) fn describe_fault(&self, fault: &Fault) -> String {
         // The trailing space makes sure that a delimiter follows each number, so that "node 1" does not match "node 12".
         let mut text = format!("{fault} ");
         let mut legend = String::new();
@@ -190,7 +197,7 @@ impl Plan {
     }
 
     /// Describes the lowered history for watches, if the plan has one.
-    pub(super) fn describe_history(&self) -> Option<String> {
+    pub(super) fn describe_history_limit(&self) -> Option<String> {
         self.history.map(|changes| format!("watches fall behind after {changes} changes"))
     }
 
@@ -261,7 +268,10 @@ mod tests {
     #[test]
     fn unknown_fields_of_a_fault_are_named() {
         let text = r#"{ "format": 1, "seed": 7, "hosts": 3, "faults": [{ "id": 2, "begins": 10, "ends": 20, "end": 30, "fault": { "pause": { "node": 3, "nodes": [1] } } }] }"#;
-        assert_eq!(Plan::decode(text).unwrap().1, ["faults.0.end", "faults.0.fault.nodes"]);
+        assert_eq!(
+            Plan::deserialize_with_unknown_fields(text).unwrap().1,
+            ["faults.0.end", "faults.0.fault.nodes"]
+        );
         assert!(Plan::parse(text, 3).is_ok());
     }
 }

@@ -18,7 +18,7 @@ use super::journal::{Cause, Journal};
 use crate::kit::report::Lane;
 
 /// The `main` function of a process.
-pub(super) type Main = Pin<Box<dyn Future<Output = Result<(), Box<dyn Error>>>>>;
+pub(super) type MainFuture = Pin<Box<dyn Future<Output = Result<(), Box<dyn Error>>>>>;
 
 /// How `main` has returned.
 pub(super) enum Exit {
@@ -42,7 +42,7 @@ pub(super) struct Process {
 }
 
 impl Process {
-    pub(super) fn start(lane: Lane, context: &Arc<Context>, seed: Seed, main: Main) -> Process {
+    pub(super) fn start(lane: Lane, context: &Arc<Context>, seed: Seed, main: MainFuture) -> Process {
         let journal = &context.journal;
         let thread_context = Arc::clone(context);
         let mut builder = Builder::new_current_thread();
@@ -93,9 +93,9 @@ impl Process {
             }
             Instant::now()
         };
-        let reached_instant =
+        let stopped_at =
             self.journal.step(self.lane, || self.runtime.block_on(self.tasks.run_until(run_one_millisecond)));
-        if reached_instant != step_end {
+        if stopped_at != step_end {
             let text = format!(
                 "{} has called `advance` or `resume` of tokio's clock; use `sleep` to let simulated time pass",
                 self.journal.name_of(self.lane)

@@ -74,12 +74,12 @@ impl<T: Send + 'static> Resource<T> {
         async move {
             let deadline = Instant::now() + CALL_TIMEOUT;
             // The outer error is the timeout. The inner one means that the call or its answer is lost.
-            if let Ok(Ok(result)) = timeout_at(deadline, resource.send(call, location)).await {
+            if let Ok(Ok(result)) = timeout_at(deadline, resource.start_call(call, location)).await {
                 return Ok(result);
             }
             // The caller must not learn earlier that a message is lost.
             sleep_until(deadline).await;
-            resource.0.context.journal.update_tally(|tally| tally.unanswered_calls += 1);
+            resource.0.context.journal.update_tally(|tally| tally.unanswered_call_count += 1);
             Err(NoAnswer { resource: resource.0.name })
         }
     }
@@ -117,9 +117,9 @@ impl<T: Send + 'static> Resource<T> {
         }
     }
 
-    fn send<R>(
+    fn start_call<R>(
         &self,
-        call: impl FnOnce(&mut T) -> R + Send + 'static,
+        function: impl FnOnce(&mut T) -> R + Send + 'static,
         location: &Location<'_>,
     ) -> oneshot::Receiver<R>
     where
@@ -127,12 +127,12 @@ impl<T: Send + 'static> Resource<T> {
     {
         let Shared { name, context, .. } = &*self.0;
         let Context { journal, messages, .. } = &**context;
-        let (sender, receiver) = oneshot::channel();
+        let (answer_sender, answer_receiver) = oneshot::channel();
         // A process that has crashed sends nothing.
-        let Some(caller) = journal.live_actor() else { return receiver };
+        let Some(caller) = journal.live_actor() else { return answer_receiver };
         context.kernel(host_of(caller)).record_resource_call(journal.now());
-        journal.update_tally(|tally| tally.calls += 1);
-        let lane = Lane::Resource(name);
+        journal.update_tally(|tally| tally.resource_call_count += 1);
+        let resource_lane = Lane::Resource(name);
         let arrival_text = format!(
             "call from {} at {location}, sent at {}",
             journal.name_of(caller),
@@ -141,21 +141,26 @@ impl<T: Send + 'static> Resource<T> {
         let resource = self.clone();
         let run_on_model = move || {
             let Context { journal, messages, .. } = &*resource.0.context;
-            let log_line = journal.log_event(lane, arrival_text);
-            let result = resource.update(call);
+            let log_line = journal.log_event(resource_lane, arrival_text);
+            let result = resource.update(function);
             let result_text = brief(&result);
             if let Some(log_line) = log_line {
                 journal.append_to_line(log_line, &format!(": {result_text}"));
             }
             messages.send_call(
-                lane,
+                resource_lane,
                 caller,
                 format!("answer: {result_text}"),
-                Box::new(move || drop(sender.send(result))),
+                Box::new(move || drop(answer_sender.send(result))),
             );
         };
-        messages.send_call(caller, lane, format!("call of {name} at {location}"), Box::new(run_on_model));
-        receiver
+        messages.send_call(
+            caller,
+            resource_lane,
+            format!("call of {name} at {location}"),
+            Box::new(run_on_model),
+        );
+        answer_receiver
     }
 }
 

@@ -9,7 +9,7 @@ use super::events::collect_events;
 use super::hooks::route_panics_to;
 use super::journal::{Cause, Journal, Outcome};
 use super::plan::Plan;
-use super::scheduler::{Scheduler, Test};
+use super::scheduler::{Scheduler, TestFn};
 use super::settings::Settings;
 use crate::kit::runtime::panics::caught;
 
@@ -33,7 +33,7 @@ enum FaultSource {
 /// A test with its settings.
 pub(super) struct Runner {
     pub(super) settings: Settings,
-    pub(super) test: Test,
+    pub(super) test: TestFn,
 }
 
 impl Runner {
@@ -51,7 +51,7 @@ impl Runner {
     ///
     /// The run that initializes one may create a `HashMap` for it, which changes the keys of all later ones. So with a seeded
     /// standard library, `first_run` counts only if it fails and the next one does not.
-    pub(super) fn after_warm_up(&self, first_run: Outcome, run_again: impl FnOnce() -> Outcome) -> Outcome {
+    pub(super) fn rerun_if_cold(&self, first_run: Outcome, run_again: impl FnOnce() -> Outcome) -> Outcome {
         if !self.settings.has_seeded_std() || first_run.cause() == Some(&Cause::Watchdog) {
             return first_run;
         }
@@ -91,7 +91,7 @@ impl Runner {
         };
         // A thread that hangs cannot be joined, so this one is detached. The channel closes when it has ended.
         thread_builder.spawn(thread_main).expect("the system can start a thread for the run");
-        run_watchdog(&journal, &outcome_receiver, self.settings.watchdog)
+        run_watchdog(&journal, &outcome_receiver, self.settings.watchdog_timeout)
     }
 }
 

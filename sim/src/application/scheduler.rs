@@ -12,9 +12,9 @@ use super::journal::{Cause, Journal, TEST_HOST};
 use super::log::format_seconds;
 use super::messages::HostState;
 use super::plan::FIRST_SCRIPTED_ID;
-use super::process::{Exit, Main, Process};
+use super::process::{Exit, MainFuture, Process};
 use super::schedule::{FaultChange, crashed_host};
-use super::settings::{Settings, ip_address, millis};
+use super::settings::{Settings, ip_address, to_millis};
 use super::supervisor::Supervisor;
 use super::world::{Controls, World};
 use crate::cluster::checkers::Checkers;
@@ -30,7 +30,7 @@ use crate::kit::runtime::MILLISECOND;
 const CRASH_DELAY_MAX_MS: u64 = 2000;
 
 /// Creates the `main` of the test.
-pub(super) type Test = Arc<dyn Fn(World) -> Main + Send + Sync>;
+pub(super) type TestFn = Arc<dyn Fn(World) -> MainFuture + Send + Sync>;
 
 pub(super) struct Scheduler {
     seed: u64,
@@ -51,7 +51,7 @@ impl Scheduler {
     /// Prepares a run on this thread. Unless it `generates_faults`, it takes them from the plan in the journal.
     pub(super) fn new(
         settings: &Settings,
-        test: &Test,
+        test: &TestFn,
         journal: Arc<Journal>,
         generates_faults: bool,
     ) -> Scheduler {
@@ -78,7 +78,7 @@ impl Scheduler {
             world,
             test: test_process,
             supervisors,
-            deadline_ms: millis(settings.deadline),
+            deadline_ms: to_millis(settings.deadline),
             fault_time_max_ms: settings.fault_time_max_ms(),
         }
     }
@@ -91,30 +91,30 @@ impl Scheduler {
             set_sim_nanos(now * MILLISECOND);
             self.journal.set_now(now);
             let hosts_with_held_messages = self.deliver_messages(now);
-            if self.check_for_failure() {
+            if self.detect_failure() {
                 return;
             }
             match self.test.step(now) {
-                Some(Exit::Success) => return self.check_started_and_tally(),
+                Some(Exit::Success) => return self.finish_test(),
                 Some(Exit::Error(error)) => {
                     return self.journal.fail(Cause::Error, format!("the test returned an error:\n{error}"));
                 }
                 None => {}
             }
-            if self.check_for_failure() {
+            if self.detect_failure() {
                 return;
             }
             Arc::clone(&self.journal).step(Lane::World, || self.apply_controls(now));
             let has_fault = self.world.controls.borrow().has_fault();
             for host in 1..=to_u64(self.supervisors.len()) {
-                let has_pending_call = hosts_with_held_messages.contains(&host);
-                let is_paused = self.world.controls.borrow().schedule.is_paused(host, now, has_pending_call);
+                let has_held_message = hosts_with_held_messages.contains(&host);
+                let is_paused = self.world.controls.borrow().schedule.is_paused(host, now, has_held_message);
                 if is_paused {
-                    self.supervisor(host).skip_step();
+                    self.supervisor(host).step_paused();
                 } else {
                     self.supervisor(host).step(now, has_fault);
                 }
-                if self.check_for_failure() {
+                if self.detect_failure() {
                     return;
                 }
             }
@@ -158,7 +158,7 @@ impl Scheduler {
             let Controls { schedule, running_hosts, .. } = &*self.world.controls.borrow();
             if schedule.is_powered_off(host) && !running_hosts.contains(&host) {
                 HostState::PoweredOff
-            } else if schedule.pauses(host).next().is_some() {
+            } else if schedule.active_pauses(host).next().is_some() {
                 HostState::Paused
             } else {
                 HostState::Normal
@@ -167,7 +167,7 @@ impl Scheduler {
     }
 
     /// Checks that a test which has ended has run its programs, and counts its faults.
-    fn check_started_and_tally(&self) {
+    fn finish_test(&self) {
         // If the simulation has nodes, the program of a node must have started. Otherwise, that of any host is enough.
         let node_count = to_usize(self.context.site.shape.nodes);
         let required_hosts = if node_count > 0 { &self.supervisors[..node_count] } else { &self.supervisors };
@@ -197,7 +197,7 @@ impl Scheduler {
     }
 
     /// Records a violation or a divergence in the journal. Returns whether the run has failed, for any reason.
-    fn check_for_failure(&self) -> bool {
+    fn detect_failure(&self) -> bool {
         const ADVICE: &str =
             "Check that `apply` is deterministic, and that a snapshot restores the whole state.";
         if let Some(violation) = lock(&self.context.site.checkers).violation() {
@@ -222,15 +222,15 @@ impl Scheduler {
             self.supervisors.push(Supervisor::new(&self.context, added_host, node_config));
         }
         let controls = self.world.controls.clone();
-        let have_random_faults_ended = {
+        let are_random_faults_over = {
             let Controls { chaos, schedule, .. } = &mut *controls.borrow_mut();
             chaos.generate_due_faults(now, schedule);
             chaos.last_period_ends_at().is_none()
         };
         // No borrow of the controls may last while a process is dropped, because its destructors may use the world.
         let next_change = || controls.borrow_mut().schedule.pop_due_change(now);
-        while let Some(FaultChange { window, begins }) = next_change() {
-            self.toggle_fault(now, &window, begins);
+        while let Some(FaultChange { window, is_start }) = next_change() {
+            self.toggle_fault(now, &window, is_start);
         }
         let restarting_host = controls
             .borrow()
@@ -243,11 +243,11 @@ impl Scheduler {
             let is_down = controls.borrow().schedule.is_down(host);
             let program = controls.borrow().programs.get(&host).cloned();
             let supervisor = self.supervisor(host);
-            supervisor.complete_crash_if_due(now, have_random_faults_ended);
+            supervisor.complete_crash_if_due(now, are_random_faults_over);
             if is_stopped || restarting_host == Some(host) {
                 supervisor.terminate(now);
             } else if !is_down && let Some(program) = program {
-                supervisor.start(now, &program);
+                supervisor.start_if_due(now, &program);
             }
             if supervisor.is_running() {
                 controls.borrow_mut().running_hosts.insert(host);
@@ -259,7 +259,7 @@ impl Scheduler {
     }
 
     /// Begins or ends a fault.
-    fn toggle_fault(&mut self, now: u64, window: &Window, begins: bool) {
+    fn toggle_fault(&mut self, now: u64, window: &Window, is_start: bool) {
         let fault = &window.fault;
         if let Some(host) = fault.nodes().into_iter().find(|host| to_usize(*host) > self.supervisors.len()) {
             let text = format!(
@@ -271,10 +271,11 @@ impl Scheduler {
         let context = Arc::clone(&self.context);
         let site = &context.site;
         // This is all that faults of the network and slow disks need.
-        site.switch(now, window, begins);
-        self.journal.record_fault(window, begins);
-        if begins && let Some(host) = crashed_host(fault) {
-            let cut = if matches!(fault, Fault::Restart { .. }) { Cut::Killed } else { fault.power_cut() };
+        site.switch(now, window, is_start);
+        self.journal.record_fault(window, is_start);
+        if is_start && let Some(host) = crashed_host(fault) {
+            let crash_mode =
+                if matches!(fault, Fault::Restart { .. }) { Cut::Killed } else { fault.power_cut() };
             // Only a random crash may wait for a change of a file.
             let due_at = match self.world.controls.borrow().chaos.last_period_ends_at() {
                 Some(random_faults_end_at) if window.id < FIRST_SCRIPTED_ID => {
@@ -282,17 +283,17 @@ impl Scheduler {
                 }
                 Some(_) | None => now,
             };
-            self.supervisor(host).crash(window, cut, due_at);
+            self.supervisor(host).crash(window, crash_mode, due_at);
         }
-        if begins && *fault == Fault::RollingRestart {
+        if is_start && *fault == Fault::RollingRestart {
             lock(&site.node_faults).count_operation(FaultKind::RollingRestart);
         }
         if let Fault::FailedSync { node } | Fault::FullDisk { node } = fault {
-            context.kernel(*node).hardware.switch_disk_fault(fault, begins, self.seed);
+            context.kernel(*node).hardware.switch_disk_fault(fault, is_start, self.seed);
         }
         if let Fault::DiskFills { node } = fault {
             let hardware = &context.kernel(*node).hardware;
-            if begins {
+            if is_start {
                 hardware.limit_log(site.seed.stream("room", window.id));
             } else {
                 let has_refused_write = hardware.lift_limit();
@@ -322,7 +323,7 @@ impl Scheduler {
             lines.push("It has not called `World::start`.".to_owned());
         }
         for window in controls.schedule.active() {
-            let fault = self.journal.with_plan(|plan| plan.describe(&window.fault));
+            let fault = self.journal.with_plan(|plan| plan.describe_fault(&window.fault));
             lines.push(format!("A fault is still active: {fault}."));
         }
         lines.extend(self.supervisors.iter().flat_map(Supervisor::describe_problems));

@@ -16,7 +16,7 @@ use crate::cluster::world::names::Names;
 use crate::kit::runtime::choice::pick;
 
 /// Number of the simulator's certificate authority that issues all certificates of an application.
-pub(super) const ISSUER: usize = 0;
+pub(super) const ISSUER_INDEX: usize = 0;
 /// The port that selects a free port.
 pub(super) const ANY_PORT: u16 = 0;
 
@@ -28,11 +28,11 @@ pub(super) type Configure = Arc<dyn Fn(&mut Config) + Send + Sync>;
 pub(super) struct Settings {
     /// Number of the hosts that can have a node.
     pub(super) node_count: u64,
-    pub(super) configure: Vec<Configure>,
+    pub(super) config_changes: Vec<Configure>,
     /// Simulated time in which the test must end, without the time of its random faults.
     pub(super) deadline: Duration,
     /// Real time in which a step must end.
-    pub(super) watchdog: Duration,
+    pub(super) watchdog_timeout: Duration,
     /// Texts of the events that some seed must have.
     pub(super) situations: Vec<String>,
     /// Set if the test uses the crate `rivven-seeded-std`.
@@ -46,7 +46,7 @@ impl Settings {
 
     /// Returns the limit of the time with random faults, in milliseconds. It ends a test that injects them until it succeeds.
     pub(super) fn fault_time_max_ms(&self) -> u64 {
-        millis(self.deadline).saturating_mul(10)
+        to_millis(self.deadline).saturating_mul(10)
     }
 
     /// Returns the configuration of the node on a host.
@@ -58,7 +58,7 @@ impl Settings {
         let addresses = Vec::from_iter((1..=self.node_count).map(advertised_address));
         let default_config = initial_config(seed, host, &addresses);
         let mut config = default_config.clone();
-        for configure in &self.configure {
+        for configure in &self.config_changes {
             configure(&mut config);
         }
         let keeps_identity = config.id == default_config.id && config.address == default_config.address;
@@ -80,19 +80,19 @@ impl Settings {
         let election_max = timings.iter().map(|timing| timing.election_timeout.end).max();
         let heartbeat = timings.iter().map(|timing| timing.heartbeat_interval).min();
         Shape {
-            election_min: millis(election_min.unwrap_or_default()),
-            election_max: millis(election_max.unwrap_or_default()),
-            heartbeat: millis(heartbeat.unwrap_or_default()).max(1),
-            ..shape_of(self.node_count)
+            election_min: to_millis(election_min.unwrap_or_default()),
+            election_max: to_millis(election_max.unwrap_or_default()),
+            heartbeat: to_millis(heartbeat.unwrap_or_default()).max(1),
+            ..default_shape(self.node_count)
         }
     }
 }
 
-/// Returns the configuration of node `id` before a test changes it. `addresses` are those of all nodes, from node 1 on.
-pub(super) fn initial_config(seed: Seed, id: u64, addresses: &[PeerName]) -> Config {
+/// Returns the configuration of node `node` before a test changes it. `addresses` are those of all nodes, from node 1 on.
+pub(super) fn initial_config(seed: Seed, node: u64, addresses: &[PeerName]) -> Config {
     let mut peers = addresses.to_vec();
-    let address = peers.remove(to_usize(id - 1));
-    let mut config = Config::new(node_id(id), address, peers.into_iter().collect());
+    let address = peers.remove(to_usize(node - 1));
+    let mut config = Config::new(node_id(node), address, peers.into_iter().collect());
     // With the defaults, no test would be long enough for a snapshot.
     let mut rng = seed.stream("limits", 0);
     let defaults = Limits::default();
@@ -105,9 +105,9 @@ pub(super) fn initial_config(seed: Seed, id: u64, addresses: &[PeerName]) -> Con
 }
 
 /// Returns the store and the latencies of the hardware.
-pub(super) fn shape_of(nodes: u64) -> Shape {
+pub(super) fn default_shape(node_count: u64) -> Shape {
     Shape {
-        nodes,
+        nodes: node_count,
         heartbeat: 1,
         message_micros: (200, 3000),
         write_micros: (500, 4000),
@@ -129,6 +129,6 @@ pub(super) fn ip_address(host: u64) -> IpAddr {
     Ipv4Addr::new(10, 1, 0, u8::try_from(host).unwrap_or(u8::MAX)).into()
 }
 
-pub(super) fn millis(duration: Duration) -> u64 {
+pub(super) fn to_millis(duration: Duration) -> u64 {
     saturating_u64(duration.as_millis())
 }

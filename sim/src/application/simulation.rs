@@ -17,7 +17,7 @@ use super::invocation::{Invocation, selected_plan, selected_seeds};
 use super::journal::{Cause, Outcome};
 use super::plan::{FIRST_SCRIPTED_ID, Plan, PlanError};
 use super::run::{NO_TIME_LIMIT, Runner};
-use super::scheduler::Test;
+use super::scheduler::TestFn;
 use super::settings::Settings;
 use super::summary::Summary;
 use super::system::System;
@@ -73,9 +73,9 @@ impl Simulation {
         assert!(hosts <= NODES_MAX_LARGE, "a simulation has at most {NODES_MAX_LARGE} hosts, not {hosts}");
         let settings = Settings {
             node_count: hosts,
-            configure: Vec::new(),
+            config_changes: Vec::new(),
             deadline: Duration::from_secs(120),
-            watchdog: Duration::from_secs(30),
+            watchdog_timeout: Duration::from_secs(30),
             situations: Vec::new(),
             install_system: None,
         };
@@ -98,7 +98,7 @@ impl Simulation {
     /// The initial configuration has the defaults of production, with three differences: the seed chooses how often nodes take
     /// snapshots, the initial members do not wait for an earlier cluster, and all nodes host partitions.
     pub fn configure(mut self, configure: impl Fn(&mut Config) + Send + Sync + 'static) -> Simulation {
-        self.settings.configure.push(Arc::new(configure));
+        self.settings.config_changes.push(Arc::new(configure));
         self
     }
 
@@ -115,7 +115,7 @@ impl Simulation {
     ///
     /// The thread of that run keeps running until the test program ends. Use `Duration::MAX` in a debugger.
     pub fn watchdog(mut self, limit: Duration) -> Simulation {
-        self.settings.watchdog = limit;
+        self.settings.watchdog_timeout = limit;
         self
     }
 
@@ -194,14 +194,14 @@ impl Simulation {
         test: impl AsyncFn(World) -> Result<(), Box<dyn Error>> + Send + Sync + 'static,
     ) -> Result<Summary, Failure> {
         let test = Arc::new(test);
-        let test: Test = Arc::new(move |world| {
+        let test: TestFn = Arc::new(move |world| {
             let test = Arc::clone(&test);
             Box::pin(async move { test(world).await })
         });
         self.run_test(test, &Invocation::current(Location::caller()))
     }
 
-    fn run_test(self, test: Test, invocation: &Invocation) -> Result<Summary, Failure> {
+    fn run_test(self, test: TestFn, invocation: &Invocation) -> Result<Summary, Failure> {
         let runner = Runner { settings: self.settings, test };
         if let Some(plan) = self.plan {
             let Some(summary) = replay(&runner, &plan, &FaultOrigin::Embedded, invocation)? else {
@@ -278,11 +278,11 @@ fn replay(
 ) -> Result<Option<Summary>, Failure> {
     let run = || runner.run_plan(plan, NO_TIME_LIMIT);
     let first_run = run();
-    let outcome = runner.after_warm_up(first_run, run);
+    let outcome = runner.rerun_if_cold(first_run, run);
     let has_reached_a_fault =
         plan.faults.is_empty() || outcome.started_faults.iter().any(|window| window.id < FIRST_SCRIPTED_ID);
-    let has_no_real_failure = matches!(outcome.cause(), None | Some(Cause::NeverStarted));
-    if !has_reached_a_fault && has_no_real_failure {
+    let has_no_relevant_failure = matches!(outcome.cause(), None | Some(Cause::NeverStarted));
+    if !has_reached_a_fault && has_no_relevant_failure {
         return Ok(None);
     }
     if outcome.failure.is_some() {
@@ -308,7 +308,7 @@ fn sweep(
     each_seed(seeds, UNSHARDED, processors(), |seed| {
         let mut outcome = runner.run_seed(seed);
         if seed == first_seed && outcome.failure.is_none() {
-            outcome = runner.after_warm_up(outcome, || runner.run_seed(seed));
+            outcome = runner.rerun_if_cold(outcome, || runner.run_seed(seed));
         }
         // The first seed runs once more, to check that the application is deterministic.
         if seed == first_seed && outcome.failure.is_none() {

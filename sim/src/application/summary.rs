@@ -60,26 +60,31 @@ impl fmt::Display for Summary {
             pluralize(tally.seed_count, "seed"),
             tally.simulated_ms / 1000
         )?;
-        if tally.faults == 0 {
+        if tally.fault_count == 0 {
             f.write_str("; no faults")?;
         } else {
-            let faults = pluralize(tally.faults, "fault");
+            let faults = pluralize(tally.fault_count, "fault");
             let longest_seconds = tally.longest_fault_ms / 1000;
             write!(
                 f,
                 "; {} of {faults} had an effect, for up to {longest_seconds} s",
-                tally.effective_faults
+                tally.effective_fault_count
             )?;
         }
-        write!(f, "; {}", pluralize(tally.restarts, "restart"))?;
-        if tally.calls > 0 {
-            write!(f, "; {} of {} unanswered", tally.unanswered_calls, pluralize(tally.calls, "call"))?;
+        write!(f, "; {}", pluralize(tally.restart_count, "restart"))?;
+        if tally.resource_call_count > 0 {
+            write!(
+                f,
+                "; {} of {} unanswered",
+                tally.unanswered_call_count,
+                pluralize(tally.resource_call_count, "call")
+            )?;
         }
-        if tally.connections > 0 {
-            write!(f, "; {}", pluralize(tally.connections, "TCP connection"))?;
+        if tally.connection_count > 0 {
+            write!(f, "; {}", pluralize(tally.connection_count, "TCP connection"))?;
         }
-        if tally.file_changes > 0 {
-            write!(f, "; {}", pluralize(tally.file_changes, "file change"))?;
+        if tally.file_change_count > 0 {
+            write!(f, "; {}", pluralize(tally.file_change_count, "file change"))?;
         }
         for situation in &tally.situations {
             write!(f, "; {:?} in {}", situation.text, pluralize(situation.seed_count, "seed"))?;

@@ -33,7 +33,7 @@ pub(super) struct Supervisor {
     /// Number of processes so far.
     process_count: u64,
     /// Time before which no process starts.
-    restarts_at: u64,
+    earliest_restart_at: u64,
     /// The error of the latest process that has returned one.
     last_error: Option<ExitError>,
     /// How long the earlier processes have run, which shows whether the program has ever started.
@@ -52,7 +52,7 @@ struct PendingCrash {
     /// The fault that causes the crash.
     window: Window,
     /// Which unsynced writes survive.
-    cut: Cut,
+    crash_mode: Cut,
     /// Time at which the process crashes even without such a change.
     due_at: u64,
 }
@@ -61,7 +61,7 @@ struct RunningProcess {
     process: Process,
     host: Host,
     /// Number of steps, of a millisecond each, since SIGTERM. `None` if the process has not received it.
-    steps_since_sigterm: Option<u64>,
+    ms_since_sigterm: Option<u64>,
     is_paused: bool,
     /// Time for which the process has run, without its pauses.
     age_ms: u64,
@@ -78,7 +78,7 @@ impl Supervisor {
             node_config,
             running_process: None,
             process_count: 0,
-            restarts_at: 0,
+            earliest_restart_at: 0,
             last_error: None,
             lifetimes: Lifetimes::default(),
             pending_crash: None,
@@ -94,14 +94,14 @@ impl Supervisor {
     }
 
     /// Starts a process, unless there is one or the last one has only just ended.
-    pub(super) fn start(&mut self, now: u64, program: &Program) {
-        if self.is_running() || now < self.restarts_at {
+    pub(super) fn start_if_due(&mut self, now: u64, program: &Program) {
+        if self.is_running() || now < self.earliest_restart_at {
             return;
         }
         self.process_count += 1;
         self.journal.record_event(self.lane(), Kind::Start, "the process starts");
         if self.process_count > 1 {
-            self.journal.update_tally(|tally| tally.restarts += 1);
+            self.journal.update_tally(|tally| tally.restart_count += 1);
         }
         self.kernel.hardware.forget_ended_faults();
         let host = Host::new(
@@ -114,7 +114,7 @@ impl Supervisor {
         self.running_process = Some(RunningProcess {
             process,
             host,
-            steps_since_sigterm: None,
+            ms_since_sigterm: None,
             is_paused: false,
             age_ms: 0,
             age_at_first_fault_ms: None,
@@ -125,8 +125,8 @@ impl Supervisor {
     pub(super) fn step(&mut self, now: u64, has_fault: bool) {
         let Some(running) = &mut self.running_process else { return };
         running.is_paused = false;
-        if let Some(steps) = &mut running.steps_since_sigterm {
-            *steps += 1;
+        if let Some(elapsed_ms) = &mut running.ms_since_sigterm {
+            *elapsed_ms += 1;
         }
         if has_fault {
             running.age_at_first_fault_ms.get_or_insert(running.age_ms);
@@ -153,7 +153,7 @@ impl Supervisor {
                 self.journal.update_tally(|tally| tally.record_situations(&error));
                 self.last_error = Some(ExitError { at: now, error });
             }
-            None if running.steps_since_sigterm.is_some_and(|steps| steps > GRACE_PERIOD_MS) => {
+            None if running.ms_since_sigterm.is_some_and(|elapsed_ms| elapsed_ms > GRACE_PERIOD_MS) => {
                 let text = format!(
                     "the process of {} still runs {} s after SIGTERM",
                     self.journal.name_of(self.lane()),
@@ -166,7 +166,7 @@ impl Supervisor {
     }
 
     /// Lets a millisecond pass in which the process does not run.
-    pub(super) fn skip_step(&mut self) {
+    pub(super) fn step_paused(&mut self) {
         let Some(running) = &mut self.running_process else { return };
         running.age_at_first_fault_ms.get_or_insert(running.age_ms);
         if !running.is_paused {
@@ -180,10 +180,10 @@ impl Supervisor {
     pub(super) fn terminate(&mut self, now: u64) {
         let lane = self.lane();
         let Some(running) = &mut self.running_process else { return };
-        if running.steps_since_sigterm.is_some() {
+        if running.ms_since_sigterm.is_some() {
             return;
         }
-        running.steps_since_sigterm = Some(0);
+        running.ms_since_sigterm = Some(0);
         if running.host.send_sigterm() {
             self.journal.record_event(lane, Kind::Input, "SIGTERM");
         } else {
@@ -200,10 +200,10 @@ impl Supervisor {
     /// Ends the process at once, or during a change of a file before the time `due_at`.
     ///
     /// A host that has no process can still lose its unsynced writes.
-    pub(super) fn crash(&mut self, window: &Window, cut: Cut, due_at: u64) {
+    pub(super) fn crash(&mut self, window: &Window, crash_mode: Cut, due_at: u64) {
         // An earlier crash that is still pending happens first.
         self.complete_crash();
-        self.pending_crash = Some(PendingCrash { window: window.clone(), cut, due_at });
+        self.pending_crash = Some(PendingCrash { window: window.clone(), crash_mode, due_at });
         let mut rng = self.context.site.seed.stream("crash", window.id);
         let can_wait = self.is_running() && self.kernel.has_changed_files() && self.journal.now() < due_at;
         if can_wait && rng.chance(3, 4) {
@@ -211,7 +211,7 @@ impl Supervisor {
             // The first changes are listed twice, so that they are interrupted most often.
             let changes_to_skip = *pick(&mut rng, &[0, 0, 1, 1, 2, 3, 4]);
             self.kernel.set_crash_trigger(Some(CrashTrigger {
-                cut,
+                cut: crash_mode,
                 awaits_structural_change,
                 changes_to_skip,
             }));
@@ -229,13 +229,13 @@ impl Supervisor {
 
     /// Carries out the pending crash, if there is one.
     fn complete_crash(&mut self) {
-        let Some(PendingCrash { window, cut, .. }) = self.pending_crash.take() else { return };
+        let Some(PendingCrash { window, crash_mode, .. }) = self.pending_crash.take() else { return };
         self.kernel.set_crash_trigger(None);
         if self.is_running() {
             self.journal.record_event(self.lane(), Kind::End, "the process crashes");
             lock(&lock(&self.context.site.node_faults).effects).count(window.id, window.fault.kind());
         }
-        self.kill(cut);
+        self.kill(crash_mode);
         self.context.messages.discard_unsent(self.kernel.id);
     }
 
@@ -282,12 +282,12 @@ impl Supervisor {
     }
 
     /// Ends the process. Its destructors leave nothing in the journal, because a real process that is killed would not run them.
-    pub(super) fn kill(&mut self, cut: Cut) {
+    pub(super) fn kill(&mut self, crash_mode: Cut) {
         if let Some(running) = &self.running_process {
             self.lifetimes.record_kill(running.age_ms);
         }
-        self.cut_disk(cut);
-        Arc::clone(&self.journal).run_as_killed(self.lane(), || self.drop_process(cut));
+        self.crash_disk(crash_mode);
+        Arc::clone(&self.journal).run_as_killed(self.lane(), || self.drop_process(crash_mode));
     }
 
     fn finish_exited_process(&mut self, now: u64, text: &str) {
@@ -298,25 +298,25 @@ impl Supervisor {
         // The destructors of its tasks can still flush their files.
         journal.step(self.lane(), || journal.run_as_exiting(|| self.drop_process(Cut::Killed)));
         self.kernel.complete_disk_operations();
-        self.cut_disk(Cut::Killed);
+        self.crash_disk(Cut::Killed);
         self.delay_restart(now);
     }
 
-    /// Applies the end of the process to its disk. `cut` decides which unsynced writes survive.
-    fn cut_disk(&self, cut: Cut) {
-        self.kernel.hardware.cut(cut, self.process_seed().stream("cut", self.journal.now()));
+    /// Applies the end of the process to its disk. `crash_mode` decides which unsynced writes survive.
+    fn crash_disk(&self, crash_mode: Cut) {
+        self.kernel.hardware.cut(crash_mode, self.process_seed().stream("cut", self.journal.now()));
     }
 
-    fn drop_process(&mut self, cut: Cut) {
+    fn drop_process(&mut self, crash_mode: Cut) {
         let host = self.kernel.id;
-        self.context.connections.end_process(host, cut);
+        self.context.connections.end_process(host, crash_mode);
         if let Some(RunningProcess { process, .. }) = self.running_process.take() {
             self.context.site.network.datagrams.end_process(ip_address(host), || process.end());
         }
     }
 
     fn delay_restart(&mut self, now: u64) {
-        self.restarts_at = now
+        self.earliest_restart_at = now
             + self.process_seed().stream("restart", 0).between(RESTART_DELAY_MS.start, RESTART_DELAY_MS.end);
     }
 

@@ -5,17 +5,17 @@
 pub(super) struct Tally {
     pub(super) seed_count: u64,
     pub(super) simulated_ms: u64,
-    pub(super) faults: u64,
+    pub(super) fault_count: u64,
     /// Number of faults that have dropped, delayed, ended or failed something.
-    pub(super) effective_faults: u64,
+    pub(super) effective_fault_count: u64,
     /// Length of the longest one of those.
     pub(super) longest_fault_ms: u64,
-    pub(super) restarts: u64,
+    pub(super) restart_count: u64,
     /// Number of calls of resources.
-    pub(super) calls: u64,
-    pub(super) unanswered_calls: u64,
-    pub(super) connections: u64,
-    pub(super) file_changes: u64,
+    pub(super) resource_call_count: u64,
+    pub(super) unanswered_call_count: u64,
+    pub(super) connection_count: u64,
+    pub(super) file_change_count: u64,
     pub(super) situations: Vec<Situation>,
 }
 
@@ -48,14 +48,14 @@ impl Tally {
     pub(super) fn add(&mut self, other: &Tally) {
         self.seed_count += other.seed_count;
         self.simulated_ms += other.simulated_ms;
-        self.faults += other.faults;
-        self.effective_faults += other.effective_faults;
+        self.fault_count += other.fault_count;
+        self.effective_fault_count += other.effective_fault_count;
         self.longest_fault_ms = self.longest_fault_ms.max(other.longest_fault_ms);
-        self.restarts += other.restarts;
-        self.calls += other.calls;
-        self.unanswered_calls += other.unanswered_calls;
-        self.connections += other.connections;
-        self.file_changes += other.file_changes;
+        self.restart_count += other.restart_count;
+        self.resource_call_count += other.resource_call_count;
+        self.unanswered_call_count += other.unanswered_call_count;
+        self.connection_count += other.connection_count;
+        self.file_change_count += other.file_change_count;
         for (situation, other) in self.situations.iter_mut().zip(&other.situations) {
             situation.seed_count += other.seed_count;
         }

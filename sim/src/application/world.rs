@@ -23,10 +23,10 @@ use super::context::Context;
 use super::host::Host;
 use super::journal::TEST_HOST;
 use super::plan::{FIRST_SCRIPTED_ID, OPEN_ENDED};
-use super::process::Main;
+use super::process::MainFuture;
 use super::resource::Resource;
 use super::schedule::Schedule;
-use super::settings::millis;
+use super::settings::to_millis;
 use crate::kit::faults::{Fault, NODES_MAX_LARGE, Window};
 
 /// Time after which the supervisor restarts a process, in milliseconds.
@@ -49,7 +49,7 @@ pub struct World {
 }
 
 /// Creates the `main` of a process.
-pub(super) type Program = Rc<dyn Fn(Host) -> Main>;
+pub(super) type Program = Rc<dyn Fn(Host) -> MainFuture>;
 
 /// What the test and the scheduler tell each other.
 pub(super) struct Controls {
@@ -180,7 +180,7 @@ impl World {
     /// `docs/test/services.md#faults` lists the faults. If the test fails, they are shrunk. All calls of a run together
     /// may last ten times its [deadline](super::Simulation::deadline).
     pub async fn random_faults(&self, duration: Duration) {
-        let _period = RandomFaultsGuard::begin(self, millis(duration));
+        let _period = RandomFaultsGuard::begin(self, to_millis(duration));
         sleep(duration).await;
         // The scheduler ends the last faults after this step.
         sleep(Duration::from_millis(1)).await;
@@ -189,13 +189,13 @@ impl World {
     /// Kills the process of a host. Everything that it has written survives.
     #[track_caller]
     pub fn crash(&self, host: u64) {
-        self.crash_process(host, Fault::Restart { node: host });
+        self.schedule_crash(host, Fault::Restart { node: host });
     }
 
     /// Cuts the power of a host. Its process ends, and its disk loses all writes that were not synced.
     #[track_caller]
     pub fn power_loss(&self, host: u64) {
-        self.crash_process(host, Fault::PowerLoss { node: host });
+        self.schedule_crash(host, Fault::PowerLoss { node: host });
     }
 
     /// Pauses all tasks of a host, as a suspended virtual machine or SIGSTOP does. Its clock keeps running.
@@ -203,31 +203,31 @@ impl World {
     /// The pause lasts until [`resume`](Self::resume), a crash or a power loss.
     #[track_caller]
     pub fn pause(&self, host: u64) {
-        self.begin_scripted(Fault::Pause { node: host });
+        self.begin_scripted_fault(Fault::Pause { node: host });
     }
 
     /// Ends the [pause](Self::pause) of a host.
     #[track_caller]
     pub fn resume(&self, host: u64) {
         self.assert_exists(host);
-        self.end_scripted(|fault| *fault == Fault::Pause { node: host });
+        self.end_scripted_faults(|fault| *fault == Fault::Pause { node: host });
     }
 
     /// Separates these hosts from the other hosts, until [`heal`](Self::heal). Both sides still reach the resources and the test.
     #[track_caller]
     pub fn partition(&self, hosts: impl IntoIterator<Item = u64>) {
-        self.begin_scripted(Fault::Partition { island: hosts.into_iter().collect() });
+        self.begin_scripted_fault(Fault::Partition { island: hosts.into_iter().collect() });
     }
 
     /// Separates a host from everything, also from the resources and the test, until [`heal`](Self::heal).
     #[track_caller]
     pub fn isolate(&self, host: u64) {
-        self.begin_scripted(Fault::Isolation { node: host });
+        self.begin_scripted_fault(Fault::Isolation { node: host });
     }
 
     /// Ends all partitions and isolations of the test. It does not end pauses.
     pub fn heal(&self) {
-        self.end_scripted(|fault| fault.kind().is_of_network());
+        self.end_scripted_faults(|fault| fault.kind().is_of_network());
     }
 
     /// Sends [SIGTERM](Host::terminated) to the process of a host, and waits until it has ended.
@@ -280,7 +280,7 @@ impl World {
 
     /// Begins a fault that the test asks for, as opposed to a random one. It lasts until the test ends it.
     #[track_caller]
-    fn begin_scripted(&self, fault: Fault) {
+    fn begin_scripted_fault(&self, fault: Fault) {
         for host in fault.nodes() {
             self.assert_exists(host);
         }
@@ -289,7 +289,7 @@ impl World {
 
     /// Ends any scripted pause of a host, and applies a fault that keeps the host down until its supervisor restarts it.
     #[track_caller]
-    fn crash_process(&self, host: u64, fault: Fault) {
+    fn schedule_crash(&self, host: u64, fault: Fault) {
         self.resume(host);
         let now = self.context.journal.now();
         let mut controls = self.controls.borrow_mut();
@@ -297,9 +297,9 @@ impl World {
         controls.schedule.add_scripted(now, now + restart_delay, fault);
     }
 
-    fn end_scripted(&self, should_end: impl Fn(&Fault) -> bool) {
+    fn end_scripted_faults(&self, should_end: impl Fn(&Fault) -> bool) {
         let is_chosen = |window: &Window| window.id >= FIRST_SCRIPTED_ID && should_end(&window.fault);
-        self.controls.borrow_mut().schedule.end(self.context.journal.now(), is_chosen);
+        self.controls.borrow_mut().schedule.end_faults(self.context.journal.now(), is_chosen);
     }
 
     #[track_caller]

@@ -7,7 +7,7 @@ use rivven_cluster::primitives::lock;
 use rivven_sim::components::{MarkCounts, Outcome};
 use rivven_sim::kit::search::{UNSHARDED, each_seed, processors};
 
-use super::hunt::first_failure;
+use super::hunt::hunt_sequentially;
 
 /// Every 16th seed runs twice to check determinism, if its world has a trace.
 const DETERMINISM_CHECK_INTERVAL: u64 = 16;
@@ -24,7 +24,7 @@ pub struct Component<'a> {
     /// Number of seeds that are run by default.
     pub default_seed_count: u64,
     /// Number of seeds that together must reach every coverage mark.
-    pub covering_seeds: u64,
+    pub coverage_seeds_min: u64,
 }
 
 impl<'a> Component<'a> {
@@ -39,13 +39,13 @@ impl<'a> Component<'a> {
     }
 
     pub fn new(command: &'a str, run_seed: &'a (dyn Fn(u64, bool) -> Outcome + Sync)) -> Component<'a> {
-        Component { command, run_seed, default_seed_count: 1000, covering_seeds: 500 }
+        Component { command, run_seed, default_seed_count: 1000, coverage_seeds_min: 500 }
     }
 }
 
 /// The arguments that all component worlds share.
 #[derive(clap::Args)]
-pub struct Seeds {
+pub struct SeedArguments {
     /// First seed.
     #[arg(long, visible_alias = "from", default_value_t = 1)]
     pub seed: u64,
@@ -72,9 +72,9 @@ struct Totals {
     violations: Vec<(u64, String)>,
 }
 
-impl Seeds {
+impl SeedArguments {
     /// Returns whether an argument asks for seeds to be run.
-    pub fn are_requested(&self) -> bool {
+    pub fn has_any_run_flag(&self) -> bool {
         self.seeds.is_some() || self.jobs.is_some() || self.hunt.is_some() || self.narrate
     }
 
@@ -94,13 +94,13 @@ impl Seeds {
             print_violations(component, failure.as_slice());
             return Ok(failure.is_none());
         }
-        let range = super::seed_range(first_seed, seed_count)?;
+        let seeds = super::seed_range(first_seed, seed_count)?;
         if self.hunt.is_some() {
-            return first_failure(range, |seed| component.run_quietly(seed).violation).print();
+            return hunt_sequentially(seeds, |seed| component.run_quietly(seed).violation).print();
         }
         let started_at = Instant::now();
         let totals = Mutex::new(Totals::default());
-        each_seed(range, UNSHARDED, self.jobs.unwrap_or_else(processors), |seed| {
+        each_seed(seeds, UNSHARDED, self.jobs.unwrap_or_else(processors), |seed| {
             let mut outcome = component.run_quietly(seed);
             let should_check_determinism =
                 outcome.trace != NO_TRACE && seed.is_multiple_of(DETERMINISM_CHECK_INTERVAL);
@@ -122,7 +122,7 @@ impl Seeds {
         println!("{seed_count} seeds in {:.1} s", started_at.elapsed().as_secs_f64());
         let unreached_marks: Vec<&str> =
             marks.iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect();
-        let is_covered = unreached_marks.is_empty() || seed_count < component.covering_seeds;
+        let is_covered = unreached_marks.is_empty() || seed_count < component.coverage_seeds_min;
         if !is_covered {
             println!("never happened: {}", unreached_marks.join(", "));
         }

@@ -4,7 +4,7 @@ use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_sim::kit::search::explore::{Explored, SmallWorld, explore};
 use rivven_sim::{replicas, swim};
 
-use super::hunt::first_failure;
+use super::hunt::hunt_sequentially;
 
 /// The arguments of `explore`.
 #[derive(clap::Args)]
@@ -72,7 +72,7 @@ fn explore_budgets<B: Copy + core::fmt::Debug, W: SmallWorld>(
         // Budgets are numbered from 1, and take the place of seeds.
         let requested_end = arguments.from.saturating_add(arguments.seeds.unwrap_or(u64::MAX));
         let end = requested_end.min(to_u64(budgets.len()) + 1);
-        let result = first_failure(arguments.from.min(end)..end, |budget_number| {
+        let result = hunt_sequentially(arguments.from.min(end)..end, |budget_number| {
             let index = to_usize(budget_number - 1);
             explore(&new_world(budgets[index]), arguments.states).violation.map(|(_, message)| message)
         });
@@ -91,11 +91,11 @@ fn explore_budgets<B: Copy + core::fmt::Debug, W: SmallWorld>(
 }
 
 fn print_explored<E: core::fmt::Debug>(explored: &Explored<E>) {
-    let Explored { states, steps, is_all: is_complete, violation } = explored;
+    let Explored { states: state_count, steps: event_count, is_all: is_complete, violation } = explored;
     let completeness = if *is_complete { "search complete" } else { "search incomplete" };
-    println!("  {states} states ({completeness}), {steps} events tried");
-    if let Some((path, message)) = violation {
-        for event in path.iter() {
+    println!("  {state_count} states ({completeness}), {event_count} events tried");
+    if let Some((events, message)) = violation {
+        for event in events.iter() {
             println!("  {event:?}");
         }
         println!("violation: {message}");

@@ -44,7 +44,7 @@ pub fn replay_and_print(
     let (has_passed, result_lines, verdict) = match arguments.branch {
         None => {
             let replayed = replay(&flight, &mut trace);
-            (replayed.is_same(), describe_replay(&flight, &replayed), verdict(&flight, &replayed))
+            (replayed.is_same(), describe_replay(&flight, &replayed), replay_verdict(&flight, &replayed))
         }
         Some(input_number) => {
             let branch_point = Turn { input: input_number, then: Duration::from_secs(arguments.then) };
@@ -91,39 +91,54 @@ fn describe_recording(path: &Path, flight: &Flight) -> Vec<String> {
 }
 
 fn describe_replay(flight: &Flight, replayed: &Played) -> Vec<String> {
-    let Played { ending, steps, outputs, missing_results } = replayed;
+    let Played {
+        ending,
+        steps: step_count,
+        outputs: matching_output_count,
+        missing_results: missing_result_count,
+    } = replayed;
     let mut lines = vec![match ending {
-        Ending::Same => format!("the replay matches the recording: {outputs} outputs in {steps} steps"),
+        Ending::Same => {
+            format!("the replay matches the recording: {matching_output_count} outputs in {step_count} steps")
+        }
         Ending::PanickedAgain(text) => {
-            format!("the replay matches the recording ({outputs} outputs), and panics again: {text}")
+            format!(
+                "the replay matches the recording ({matching_output_count} outputs), and panics again: {text}"
+            )
         }
         Ending::PanickedOutside => {
-            format!("the replay matches the recording ({outputs} outputs) up to the state machine's panic")
+            format!(
+                "the replay matches the recording ({matching_output_count} outputs) up to the state machine's panic"
+            )
         }
         Ending::PanicsNoMore => {
-            format!("the replay matches the recording ({outputs} outputs), but does not panic")
+            format!("the replay matches the recording ({matching_output_count} outputs), but does not panic")
         }
-        Ending::Differs(step, difference) => {
-            format!("step {step} of {} DIFFERS\n{difference}", flight.steps.len())
+        Ending::Differs(step_number, difference) => {
+            format!("step {step_number} of {} DIFFERS\n{difference}", flight.steps.len())
         }
-        Ending::Broken(step, text) => format!("step {step} of {}: BROKEN: {text}", flight.steps.len()),
+        Ending::Broken(step_number, text) => {
+            format!("step {step_number} of {}: BROKEN: {text}", flight.steps.len())
+        }
     }];
-    if *missing_results > 0 {
-        lines.push(format!("{missing_results} calls to the state machine have no result in the recording"));
+    if *missing_result_count > 0 {
+        lines.push(format!(
+            "{missing_result_count} calls to the state machine have no result in the recording"
+        ));
     }
     lines
 }
 
-fn verdict(flight: &Flight, replayed: &Played) -> Option<Verdict> {
+fn replay_verdict(flight: &Flight, replayed: &Played) -> Option<Verdict> {
     let (rule, text) = match &replayed.ending {
         Ending::Same => return None,
         Ending::PanicsNoMore => ("panic", "the recorded node panicked, but the replay does not".to_owned()),
         Ending::PanickedAgain(text) => ("panic", text.clone()),
         Ending::PanickedOutside => ("panic", flight.reason.to_string()),
-        Ending::Differs(step, difference) => {
-            ("determinism", format!("step {step}: {}", brief(&difference.found)))
+        Ending::Differs(step_number, difference) => {
+            ("determinism", format!("step {step_number}: {}", brief(&difference.found)))
         }
-        Ending::Broken(step, text) => ("invariant", format!("step {step}: {text}")),
+        Ending::Broken(step_number, text) => ("invariant", format!("step {step_number}: {text}")),
     };
     Some(Verdict { rule: rule.to_owned(), text })
 }

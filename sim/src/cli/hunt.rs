@@ -57,22 +57,21 @@ pub struct HuntResult {
 
 /// Runs seeds until one fails. Returns whether none did.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let parameters =
-        Order { stops_at_violation: true, ..arguments.selection.sweep_parameters(arguments.seeds)? };
+    let config = Order { stops_at_violation: true, ..arguments.selection.sweep_config(arguments.seeds)? };
     let options = || Options { is_untraced: true, ..arguments.selection.variation.options() };
     let run_scenario = |scenario: &Scenario| world::run(scenario, options());
     // Panics are reported as violations, so they are not printed.
     std::panic::set_hook(Box::new(|_| {}));
     let mut result = match &arguments.plan {
-        None => search_seeds(parameters),
+        None => hunt_generated_scenarios(config),
         Some(path) => {
             let planned_scenario = super::load_scenario(path)?;
-            let seeds = super::seed_range(parameters.from, parameters.seeds)?;
+            let seeds = super::seed_range(config.from, config.seeds)?;
             let violated_rule = |seed| {
                 let report = run_scenario(&Scenario { seed, ..planned_scenario.clone() });
                 report.violation.map(|violation| violation.rule.to_string())
             };
-            let result = first_failure(seeds, violated_rule);
+            let result = hunt_sequentially(seeds, violated_rule);
             HuntResult { scenario: result.seed.map(|seed| Scenario { seed, ..planned_scenario }), ..result }
         }
     };
@@ -88,17 +87,17 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     result.print()
 }
 
-fn search_seeds(parameters: Order) -> HuntResult {
+fn hunt_generated_scenarios(config: Order) -> HuntResult {
     let started_at = Instant::now();
     let run_count = AtomicU64::new(0);
     // Skipped seeds do not count.
-    let has_filter = parameters.only_on_disk || !parameters.only.is_empty();
+    let has_filter = config.only_on_disk || !config.only.is_empty();
     let candidate_count =
-        if has_filter { parameters.seeds.saturating_mul(CANDIDATES_PER_SEED) } else { parameters.seeds };
-    let candidate_parameters = Order { seeds: candidate_count, ..parameters.clone() };
-    let summary = sweep(&candidate_parameters, |_, _| {
+        if has_filter { config.seeds.saturating_mul(CANDIDATES_PER_SEED) } else { config.seeds };
+    let candidate_config = Order { seeds: candidate_count, ..config.clone() };
+    let summary = sweep(&candidate_config, |_, _| {
         let finished_count = run_count.fetch_add(1, Ordering::Relaxed) + 1;
-        finished_count < parameters.seeds
+        finished_count < config.seeds
     });
     let first_violation = summary.violations.first();
     HuntResult {
@@ -107,15 +106,14 @@ fn search_seeds(parameters: Order) -> HuntResult {
         rule: first_violation.map(|(_, violation)| violation.rule.to_string()),
         seconds: started_at.elapsed().as_secs_f64(),
         processor_seconds: processor_seconds(),
-        scenario: first_violation.map(|(seed, _)| {
-            Scenario::draw_sized(*seed, parameters.world, parameters.nodes, &parameters.without)
-        }),
+        scenario: first_violation
+            .map(|(seed, _)| Scenario::draw_sized(*seed, config.world, config.nodes, &config.without)),
         ..HuntResult::default()
     }
 }
 
 /// Runs seeds one by one until one fails. `run_seed` returns the violation of a seed.
-pub fn first_failure(seeds: Range<u64>, run_seed: impl Fn(u64) -> Option<String>) -> HuntResult {
+pub fn hunt_sequentially(seeds: Range<u64>, run_seed: impl Fn(u64) -> Option<String>) -> HuntResult {
     std::panic::set_hook(Box::new(|_| {}));
     let started_at = Instant::now();
     let failure = seeds.clone().find_map(|seed| run_seed(seed).map(|violation| (seed, violation)));

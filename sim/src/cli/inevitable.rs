@@ -35,10 +35,10 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         return Ok(true);
     };
     println!("VIOLATION {violation}");
-    let question = inevitable::Question { ignored: ignored_rules, ..arguments.search.clone() };
+    let search_config = inevitable::Question { ignored: ignored_rules, ..arguments.search.clone() };
     // A panic leaves no end time, so the time of the last event is used.
     let violated_at = Duration::from_micros(lock(&picture).last_at());
-    let answer = inevitable::ask_built_in(&scenario, violation.rule, violated_at, &question);
-    print!("{}", answer.to_text(&lock(&picture)));
+    let analysis = inevitable::ask_built_in(&scenario, violation.rule, violated_at, &search_config);
+    print!("{}", analysis.to_text(&lock(&picture)));
     Ok(true)
 }

@@ -18,15 +18,15 @@ pub struct Arguments {
 /// Combines the shards, and evaluates them as one sweep.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let read_shard = |path: &PathBuf| {
-        Shard::parse(&super::read(path)?).map_err(|error| format!("{}: {error}", path.display()))
+        Shard::parse(&super::read_text(path)?).map_err(|error| format!("{}: {error}", path.display()))
     };
     let shards = arguments.files.iter().map(read_shard).collect::<Result<Vec<_>, _>>()?;
     let shard_count = shards.len();
-    let (parameters, summary, elapsed) = merge(shards).map_err(|error| error.to_string())?;
+    let (config, summary, elapsed) = merge(shards).map_err(|error| error.to_string())?;
     println!("merged {shard_count} shards; times are the sum over all shards");
     for (seed, violation) in &summary.violations {
         println!("seed {seed}: VIOLATION {violation}");
     }
-    super::sweep::print_summary(&summary, &parameters, elapsed, arguments.tables);
-    Ok(summary.is_clean(parameters.world))
+    super::sweep::print_summary(&summary, &config, elapsed, arguments.tables);
+    Ok(summary.is_clean(config.world))
 }

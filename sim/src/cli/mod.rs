@@ -28,7 +28,7 @@ fn project_root() -> &'static Path {
 }
 
 /// Returns the current commit of the source tree from which this binary was built, if that tree still exists.
-pub fn commit() -> String {
+pub fn describe_commit() -> String {
     let output = std::process::Command::new("git")
         .arg("-C")
         .arg(project_root())
@@ -43,7 +43,7 @@ pub fn commit() -> String {
 /// Reads a scenario file, and warns of unknown fields.
 pub fn load_scenario(path: &Path) -> Result<Scenario, String> {
     let file = path.display();
-    let text = read(path)?;
+    let text = read_text(path)?;
     let text = text.trim_start_matches('\u{feff}');
     let scenario = Scenario::parse(text).map_err(|error| format!("{file}: {error}"))?;
     let warn_of_unknown_field =
@@ -55,12 +55,12 @@ pub fn load_scenario(path: &Path) -> Result<Scenario, String> {
 }
 
 /// Reads a text file.
-pub fn read(path: &Path) -> Result<String, String> {
+pub fn read_text(path: &Path) -> Result<String, String> {
     std::fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
 }
 
 /// Writes a text to a file.
-pub fn save(path: &Path, text: &str) -> Result<(), String> {
+pub fn write_text(path: &Path, text: &str) -> Result<(), String> {
     std::fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 

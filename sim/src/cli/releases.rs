@@ -92,7 +92,7 @@ fn build_release(commit: &str) -> Result<Release, String> {
     if !release_tree.join("Cargo.toml").exists() {
         std::fs::create_dir_all(&release_tree)
             .map_err(|error| format!("cannot create {}: {error}", release_tree.display()))?;
-        check_out(root, commit, &release_tree)?;
+        extract_commit(root, commit, &release_tree)?;
     }
     let write_file = |file: &str, text: &str| super::write_if_changed(&directory.join(file), text.as_bytes());
     write_file("Cargo.toml", MANIFEST)?;
@@ -103,8 +103,8 @@ fn build_release(commit: &str) -> Result<Release, String> {
             .map_err(|error| error.to_string())?;
     }
     // The location of the trait `StateMachine` depends on the release.
-    let trait_source = super::read(&release_tree.join("src/state_machine.rs"))
-        .or_else(|_| super::read(&release_tree.join("src/application/state_machine/mod.rs")))?;
+    let trait_source = super::read_text(&release_tree.join("src/state_machine.rs"))
+        .or_else(|_| super::read_text(&release_tree.join("src/application/state_machine/mod.rs")))?;
     let target_directory = root.join("target/releases/build");
     let mut cargo = Command::new("cargo");
     cargo.current_dir(&directory).args([
@@ -129,11 +129,11 @@ fn build_release(commit: &str) -> Result<Release, String> {
     let program = directory.join("released_node");
     std::fs::copy(target_directory.join("release/released_node"), &program)
         .map_err(|error| error.to_string())?;
-    query_release(program)
+    query_feature_level(program)
 }
 
 /// Asks the program for the feature level of its release.
-fn query_release(program: PathBuf) -> Result<Release, String> {
+fn query_feature_level(program: PathBuf) -> Result<Release, String> {
     let output = Command::new(&program).arg("feature-level").output().map_err(|error| error.to_string())?;
     let parsed_level = String::from_utf8_lossy(&output.stdout).trim().parse();
     let feature_level = parsed_level
@@ -142,7 +142,7 @@ fn query_release(program: PathBuf) -> Result<Release, String> {
 }
 
 /// Copies the files of a commit into a directory.
-fn check_out(root: &Path, commit: &str, release_tree: &Path) -> Result<(), String> {
+fn extract_commit(root: &Path, commit: &str, release_tree: &Path) -> Result<(), String> {
     let mut git = Command::new("git");
     git.current_dir(root).args(["archive", commit]).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut archive = git.spawn().map_err(|error| format!("cannot start git: {error}"))?;

@@ -3,13 +3,13 @@
 use rivven_sim::components::replicas::run_seed;
 use rivven_sim::components::replicas::scenarios::SCENARIOS;
 
-use super::component::{Component, Seeds};
+use super::component::{Component, SeedArguments};
 
 /// The arguments of `replicas`.
 #[derive(clap::Args)]
 pub struct Arguments {
     #[command(flatten)]
-    seeds: Seeds,
+    seeds: SeedArguments,
     /// Number of steps with faults in each seed, after which the partition must recover.
     #[arg(long, default_value_t = 600, value_parser = clap::value_parser!(u64).range(1..))]
     steps: u64,
@@ -26,7 +26,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
             command: &format!("replicas --steps {}", arguments.steps),
             run_seed: &|seed, verbose| run_seed(seed, arguments.steps, verbose),
             default_seed_count: 10_000,
-            covering_seeds: 1_000_000_u64.div_ceil(arguments.steps),
+            coverage_seeds_min: 1_000_000_u64.div_ceil(arguments.steps),
         }),
     }
 }

@@ -45,7 +45,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
 }
 
 fn write_html(arguments: &Arguments, picture: &Picture, caption: &Caption) -> Result<bool, String> {
-    super::save(&arguments.out, &html(picture, caption))?;
+    super::write_text(&arguments.out, &html(picture, caption))?;
     let drawn_count = picture.events().min(arguments.events);
     println!("{drawn_count} of {} events are drawn in {}", picture.events(), arguments.out.display());
     Ok(true)
@@ -55,8 +55,8 @@ fn caption(arguments: &Arguments, scenario: &Scenario, report: &Report, event_co
     let Scenario { seed, world, shape, faults, .. } = scenario;
     let command_counts = report.history.counts();
     let command = arguments.source.replay_command(scenario);
-    let mut about = vec![
-        format!("{} nodes, {} clients, commit {}", shape.nodes, shape.clients, super::commit()),
+    let mut description_lines = vec![
+        format!("{} nodes, {} clients, commit {}", shape.nodes, shape.clients, super::describe_commit()),
         format!(
             "{:.1} simulated seconds; {} faults, of which {} had an effect; {} elections, {} restarts",
             report.simulated.as_secs_f64(),
@@ -71,11 +71,11 @@ fn caption(arguments: &Arguments, scenario: &Scenario, report: &Report, event_co
         ),
     ];
     if event_count > arguments.events {
-        about.push(format!("of {event_count} events the last {} are drawn", arguments.events));
+        description_lines.push(format!("of {event_count} events the last {} are drawn", arguments.events));
     }
     let verdict = report
         .violation
         .as_ref()
         .map(|violation| Verdict { rule: violation.rule.to_string(), text: violation.what.clone() });
-    Caption { title: format!("seed {seed} in the {world} world"), command, about, verdict }
+    Caption { title: format!("seed {seed} in the {world} world"), command, about: description_lines, verdict }
 }

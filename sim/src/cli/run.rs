@@ -57,7 +57,7 @@ struct Outputs {
 pub fn run(Arguments { source, save, outputs }: Arguments) -> Result<bool, String> {
     let scenario = source.scenario()?;
     if let Some(path) = &save {
-        super::save(path, &scenario.to_text())?;
+        super::write_text(path, &scenario.to_text())?;
     }
     run_and_print(&scenario, &source.variation.ignore, &outputs, &source.replay_command(&scenario))
 }
@@ -65,7 +65,7 @@ pub fn run(Arguments { source, save, outputs }: Arguments) -> Result<bool, Strin
 /// Runs a scenario file, or replays a flight.
 pub fn replay(arguments: ReplayArguments) -> Result<bool, String> {
     if let Some(path) = &arguments.flight.flight {
-        let trace = Trace::new(trace_file(&arguments.outputs)?, None);
+        let trace = Trace::new(trace_writer(&arguments.outputs)?, None);
         return Ok(super::flight::replay_and_print(path, &arguments.flight, trace)?.has_passed);
     }
     let Some(file) = &arguments.file else { return Err("specify a scenario file or --flight".to_owned()) };
@@ -74,7 +74,7 @@ pub fn replay(arguments: ReplayArguments) -> Result<bool, String> {
     run_and_print(&super::load_scenario(file)?, &arguments.ignore, &arguments.outputs, &replay_command)
 }
 
-fn trace_file(outputs: &Outputs) -> Result<Option<Box<dyn Write + Send>>, String> {
+fn trace_writer(outputs: &Outputs) -> Result<Option<Box<dyn Write + Send>>, String> {
     let Some(path) = &outputs.trace else { return Ok(None) };
     Ok(Some(Box::new(create_file(path)?)))
 }
@@ -85,7 +85,7 @@ fn run_and_print(
     outputs: &Outputs,
     replay_command: &str,
 ) -> Result<bool, String> {
-    let trace = trace_file(outputs)?;
+    let trace = trace_writer(outputs)?;
     let ignored = ignored.iter().copied().collect();
     let report = world::run(scenario, Options { ignored, trace, ..Options::default() });
     if let Some(path) = &outputs.history {
@@ -141,7 +141,10 @@ fn print_report(scenario: &Scenario, report: &Report, replay_command: &str) {
     match &report.violation {
         None => println!("no violation"),
         Some(violation) => {
-            println!("VIOLATION {violation}\n  commit {}, trace format {TRACE_FORMAT}", super::commit());
+            println!(
+                "VIOLATION {violation}\n  commit {}, trace format {TRACE_FORMAT}",
+                super::describe_commit()
+            );
             println!("  replay: {replay_command}");
         }
     }

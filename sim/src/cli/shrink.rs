@@ -42,7 +42,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let save_result = RefCell::new(Ok(()));
     let save_best = |best: &Shrunk| {
         eprintln!("run {}: {}", best.runs, describe_size(&best.scenario));
-        *save_result.borrow_mut() = super::save(&path, &best.scenario.to_text());
+        *save_result.borrow_mut() = super::write_text(&path, &best.scenario.to_text());
         save_result.borrow().is_ok()
     };
     let jobs = arguments.jobs.unwrap_or_else(processors);

@@ -64,7 +64,7 @@ pub struct Selection {
 
 impl Selection {
     /// Returns the parameters of a sweep of this many seeds.
-    pub fn sweep_parameters(&self, seed_count: u64) -> Result<Order, String> {
+    pub fn sweep_config(&self, seed_count: u64) -> Result<Order, String> {
         // Only the first seed must exist: a sweep with a time limit may ask for more seeds than fit into 64 bits.
         let checked_seed_count = seed_count.min(1);
         super::seed_range(self.from, checked_seed_count)?;
@@ -95,21 +95,21 @@ pub fn parse_minutes(text: &str) -> Result<Duration, &'static str> {
 
 /// Runs the sweep. Returns whether it is clean: without a violation or a gap in its required coverage.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let parameters = arguments.selection.sweep_parameters(arguments.seeds)?;
-    let parameters = Order { shard: arguments.shard, has_hashes: arguments.hashes, ..parameters };
-    let (_, shard_count) = parameters.shard;
-    let seeds_in_shard = parameters.seeds / shard_count;
+    let config = arguments.selection.sweep_config(arguments.seeds)?;
+    let config = Order { shard: arguments.shard, has_hashes: arguments.hashes, ..config };
+    let (_, shard_count) = config.shard;
+    let seeds_in_shard = config.seeds / shard_count;
     let bar = progress_bar(seeds_in_shard)?;
     let started_at = Instant::now();
-    let is_cut_short = AtomicBool::new(false);
-    let summary = sweep(&parameters, |scenario, report| {
+    let has_hit_time_limit = AtomicBool::new(false);
+    let summary = sweep(&config, |scenario, report| {
         if arguments.hashes {
             bar.suspend(|| println!("seed {}: trace-hash: {:016x}", scenario.seed, report.hash));
         }
         if let Some(violation) = &report.violation {
             let seed = scenario.seed;
             let replay_command = arguments.selection.variation.replay_command(scenario);
-            let commit = super::commit();
+            let commit = super::describe_commit();
             bar.suspend(|| {
                 println!(
                     "seed {seed}: VIOLATION {violation}\n  commit {commit}, trace format {TRACE_FORMAT}"
@@ -123,24 +123,24 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         }
         let has_time_left = arguments.minutes.is_none_or(|limit| started_at.elapsed() < limit);
         if !has_time_left {
-            is_cut_short.store(true, Ordering::Relaxed);
+            has_hit_time_limit.store(true, Ordering::Relaxed);
         }
         // The sweep continues while this returns `true`.
         has_time_left
     });
     bar.finish_and_clear();
-    print_summary(&summary, &parameters, started_at.elapsed(), arguments.tables);
-    let is_clean = summary.is_clean(parameters.world);
+    print_summary(&summary, &config, started_at.elapsed(), arguments.tables);
+    let is_clean = summary.is_clean(config.world);
     if let Some(path) = &arguments.save {
-        let is_complete = !is_cut_short.into_inner();
+        let is_complete = !has_hit_time_limit.into_inner();
         let shard = Shard {
-            commit: super::commit(),
-            order: parameters,
+            commit: super::describe_commit(),
+            order: config,
             is_whole: is_complete,
             took: started_at.elapsed(),
             summary,
         };
-        super::save(path, &shard.to_text())?;
+        super::write_text(path, &shard.to_text())?;
     }
     Ok(is_clean)
 }
@@ -164,21 +164,21 @@ fn progress_bar(seed_count: u64) -> Result<ProgressBar, String> {
 }
 
 /// Prints the result of a sweep. The last five lines are its totals.
-pub fn print_summary(summary: &Summary, parameters: &Order, elapsed: Duration, with_tables: bool) {
+pub fn print_summary(summary: &Summary, config: &Order, elapsed: Duration, with_tables: bool) {
     let Summary { seeds, counts: command_counts, violations, .. } = summary;
     if with_tables {
-        print_tables(summary, parameters.world);
+        print_tables(summary, config.world);
     }
     let must_reach_full_coverage = summary.is_covering();
     if must_reach_full_coverage {
-        print_coverage_gaps(summary, parameters.world);
+        print_coverage_gaps(summary, config.world);
     }
     let real_seconds = elapsed.as_secs_f64();
     let simulated_seconds = summary.simulated.as_secs_f64();
     println!(
         "{seeds} seeds in {real_seconds:.1} s, {} world from seed {}: {:.1} seeds/s, {:.0} simulated seconds per second",
-        parameters.world,
-        parameters.from,
+        config.world,
+        config.from,
         to_f64(*seeds) / real_seconds,
         simulated_seconds / real_seconds
     );
@@ -193,10 +193,10 @@ pub fn print_summary(summary: &Summary, parameters: &Order, elapsed: Duration, w
         "commands: {} acknowledged, {} failed, {} unknown",
         command_counts.done, command_counts.failed, command_counts.unknown
     );
-    let mark_count = Mark::ALL.iter().filter(|mark| mark.is_of(parameters.world)).count();
+    let mark_count = Mark::ALL.iter().filter(|mark| mark.is_of(config.world)).count();
     println!(
         "coverage: {} of {mark_count} marks, {} of {} invariants; {} exemptions applied (see --tables)",
-        mark_count - summary.unreached_marks(parameters.world).len(),
+        mark_count - summary.unreached_marks(config.world).len(),
         Rule::ALL.iter().filter(|rule| summary.tally.judged(**rule).runs > 0).count(),
         Rule::ALL.len(),
         Exemption::ALL.iter().filter(|exemption| summary.tally.exempted(**exemption).runs > 0).count()
@@ -218,7 +218,7 @@ fn print_tables(summary: &Summary, world: WorldKind) {
     for mark in Mark::ALL.iter().filter(|mark| mark.is_of(world)) {
         println!("  {:<60} {:>12}", mark.to_string(), summary.marks.of(*mark));
     }
-    print_tally(summary);
+    print_rule_counts(summary);
     if summary.forgiven > 0 {
         println!(
             "in {} runs a disk lost synced data, which Raft does not tolerate; most checks were skipped",
@@ -230,7 +230,7 @@ fn print_tables(summary: &Summary, world: WorldKind) {
     }
 }
 
-fn print_tally(summary: &Summary) {
+fn print_rule_counts(summary: &Summary) {
     println!("{:<72} {:>8} {:>12}", "judged by each rule:", "runs", "cases");
     for rule in Rule::ALL {
         let count = summary.tally.judged(*rule);

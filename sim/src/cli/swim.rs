@@ -13,7 +13,7 @@ use rivven_sim::components::swim::theory::{
 };
 use rivven_sim::components::swim::world::{Setting, World};
 
-use super::component::{Component, Seeds};
+use super::component::{Component, SeedArguments};
 
 /// The arguments of `swim`.
 #[derive(clap::Args)]
@@ -23,7 +23,7 @@ pub struct Arguments {
     #[arg(long, default_value_t = 1000)]
     members: usize,
     #[command(flatten)]
-    seeds: Seeds,
+    seeds: SeedArguments,
     /// Number of crashes over which the detection time is averaged.
     #[arg(long)]
     crashes: Option<usize>,
@@ -67,7 +67,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     } = *arguments;
     let seed = arguments.seeds.seed;
     // With seeds, the command tests SWIM under random faults instead of measuring it.
-    if arguments.seeds.are_requested() {
+    if arguments.seeds.has_any_run_flag() {
         return arguments.seeds.run(&Component::new("swim", &chaos::run_seed));
     }
     if member_count < 4 {

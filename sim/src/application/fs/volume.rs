@@ -162,7 +162,7 @@ impl Volume {
             return operation(folder);
         }
         kernel.record_activity(journal.now());
-        journal.update_tally(|tally| tally.file_changes += 1);
+        journal.update_tally(|tally| tally.file_change_count += 1);
         let lane = program_lane(kernel.id);
         if let Some(cut) = kernel.record_file_change(kind == ChangeKind::Structural) {
             // The process crashes during this change. Earlier operations are complete, and the crash mode `cut` decides how much

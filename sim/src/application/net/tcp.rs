@@ -97,7 +97,7 @@ impl TcpStream {
         // The stream exists before the handshake, so that its destructor closes the socket if this fails or is cancelled.
         let stream = TcpStream { context, endpoint };
         poll_fn(|cx| stream.context.connections.poll_connected(stream.endpoint.id, cx)).await?;
-        stream.context.journal.update_tally(|tally| tally.connections += 1);
+        stream.context.journal.update_tally(|tally| tally.connection_count += 1);
         Ok(stream)
     }
 

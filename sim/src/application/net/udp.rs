@@ -25,7 +25,7 @@ pub struct UdpSocket {
     host: u64,
     socket: SimSocket,
     /// The address as the program has chosen it, which may be a wildcard.
-    address: SocketAddr,
+    local_address: SocketAddr,
     peer: Mutex<Option<SocketAddr>>,
     /// Held by the one task that waits for a datagram.
     receive_lock: tokio::sync::Mutex<()>,
@@ -49,7 +49,7 @@ impl UdpSocket {
             context,
             host,
             socket,
-            address,
+            local_address: address,
             peer: Mutex::new(None),
             receive_lock: tokio::sync::Mutex::new(()),
         })
@@ -57,7 +57,7 @@ impl UdpSocket {
 
     /// Returns the address to which it is bound. This never fails.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.address)
+        Ok(self.local_address)
     }
 
     /// Sets the peer for [`send`](Self::send), and discards the datagrams of all other senders.
@@ -108,7 +108,7 @@ impl UdpSocket {
         self.context.kernel(self.host).record_activity(now);
         if self.context.host_at(self.host, target.ip()) == Some(self.host) {
             // No fault reaches the loopback interface.
-            let from = SocketAddr::new(target.ip(), self.address.port());
+            let from = SocketAddr::new(target.ip(), self.local_address.port());
             let to = SocketAddr::new(ip_address(self.host), target.port());
             self.context.site.network.datagrams.deliver(from, to, (now + 1) * MILLISECOND, datagram);
         } else {
@@ -136,7 +136,7 @@ impl UdpSocket {
         loop {
             poll_fn(|cx| self.socket.poll_recv(cx, &mut [IoSliceMut::new(buffer)], &mut meta)).await?;
             let RecvMeta { addr: sender, len, .. } = meta[0];
-            let can_reach_socket = !self.address.ip().is_loopback() || sender.ip().is_loopback();
+            let can_reach_socket = !self.local_address.ip().is_loopback() || sender.ip().is_loopback();
             if can_reach_socket && lock(&self.peer).is_none_or(|peer| peer == sender) {
                 return Ok((len, sender));
             }
@@ -146,6 +146,6 @@ impl UdpSocket {
 
 impl fmt::Debug for UdpSocket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("UdpSocket").field("address", &self.address).finish_non_exhaustive()
+        f.debug_struct("UdpSocket").field("address", &self.local_address).finish_non_exhaustive()
     }
 }

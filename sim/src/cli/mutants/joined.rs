@@ -26,19 +26,19 @@ pub const MUTANT_VARIABLE: &str = "RIVVEN_MUTANT";
 
 /// A function body or an expression that gets one copy for each of its mutants.
 struct MutatedBody<'a> {
-    body: Range<usize>,
+    range: Range<usize>,
     mutants: Vec<&'a Mutant>,
 }
 
 /// Returns the text of a file with these mutants in it.
-pub fn join(source: &str, mutants: &[&Mutant]) -> Result<String, String> {
+pub fn join_mutants(source: &str, mutants: &[&Mutant]) -> Result<String, String> {
     let mut bodies: BTreeMap<usize, MutatedBody<'_>> = BTreeMap::new();
     for mutant in mutants {
         let replaced_range = mutant.replaced_range_in(source)?;
         let file = mutant.file.display();
         let tokens: TokenStream = source.parse().map_err(|error| format!("{file} is not Rust: {error}"))?;
-        let body = match enclosing_function_body(tokens, &replaced_range) {
-            Some(body) => body,
+        let range = match enclosing_function_body(tokens, &replaced_range) {
+            Some(range) => range,
             None if mutant.expression => replaced_range,
             None => {
                 return Err(format!(
@@ -47,13 +47,13 @@ pub fn join(source: &str, mutants: &[&Mutant]) -> Result<String, String> {
                 ));
             }
         };
-        bodies.entry(body.start).or_insert(MutatedBody { body, mutants: Vec::new() }).mutants.push(mutant);
+        bodies.entry(range.start).or_insert(MutatedBody { range, mutants: Vec::new() }).mutants.push(mutant);
     }
     let mut joined_source = String::new();
     let mut copied_until = 0;
-    for MutatedBody { body, mutants } in bodies.into_values() {
+    for MutatedBody { range, mutants } in bodies.into_values() {
         let ids: Vec<&str> = mutants.iter().map(|mutant| mutant.id.as_str()).collect();
-        joined_source += &source[copied_until..body.start];
+        joined_source += &source[copied_until..range.start];
         joined_source +=
             "{ static MUTANT: std::sync::LazyLock<Option<usize>> = std::sync::LazyLock::new(|| {\n";
         joined_source += &format!(
@@ -62,15 +62,15 @@ pub fn join(source: &str, mutants: &[&Mutant]) -> Result<String, String> {
         joined_source += "match *MUTANT {\n";
         for (mutant_index, mutant) in mutants.iter().enumerate() {
             let replaced_range = mutant.replaced_range_in(source)?;
-            let body_prefix = &source[body.start..replaced_range.start];
-            let body_suffix = &source[replaced_range.end..body.end];
+            let body_prefix = &source[range.start..replaced_range.start];
+            let body_suffix = &source[replaced_range.end..range.end];
             joined_source += &format!(
                 "#[allow(warnings)] Some({mutant_index}) => {body_prefix}{}{body_suffix},\n",
                 mutant.replace
             );
         }
-        joined_source += &format!("_ => {}\n}} }}", &source[body.clone()]);
-        copied_until = body.end;
+        joined_source += &format!("_ => {}\n}} }}", &source[range.clone()]);
+        copied_until = range.end;
     }
     Ok(joined_source + &source[copied_until..])
 }
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn function_gets_one_body_per_mutant_and_keeps_the_original() {
-        let source = join(TEXT, &[&mutant("72"), &mutant("75"), &mutant("76")]).unwrap();
+        let source = join_mutants(TEXT, &[&mutant("72"), &mutant("75"), &mutant("76")]).unwrap();
         assert!(
             source.contains(
                 "(0) => { let one = '}'; self.sum + 9 },\n_ => { let one = '}'; self.sum + 72 }\n} }"
@@ -152,14 +152,14 @@ mod tests {
 
     #[test]
     fn expression_is_selected_in_a_function_that_cannot_have_several_bodies() {
-        let source = join(TEXT, &[&Mutant { expression: true, ..mutant("74") }]).unwrap();
+        let source = join_mutants(TEXT, &[&Mutant { expression: true, ..mutant("74") }]).unwrap();
         assert!(source.contains("(0) => 9,\n_ => 74\n} }].into_iter()"), "{source}");
     }
 
     #[test]
     fn mutant_that_cannot_be_selected_at_runtime_is_an_error() {
         for find in ["71", "73", "74"] {
-            assert!(join(TEXT, &[&mutant(find)]).unwrap_err().contains("at runtime"), "{find}");
+            assert!(join_mutants(TEXT, &[&mutant(find)]).unwrap_err().contains("at runtime"), "{find}");
         }
     }
 }

@@ -8,7 +8,7 @@ use rivven_sim::scenario::WorldKind;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use crate::cli::read;
+use crate::cli::read_text;
 
 /// The file with all mutants.
 #[derive(Deserialize)]
@@ -68,7 +68,8 @@ impl Mutant {
 }
 
 pub(super) fn load(file: &Path) -> Result<Vec<Mutant>, String> {
-    let list: List = toml::from_str(&read(file)?).map_err(|error| format!("{}: {error}", file.display()))?;
+    let list: List =
+        toml::from_str(&read_text(file)?).map_err(|error| format!("{}: {error}", file.display()))?;
     Ok(list.mutant)
 }
 

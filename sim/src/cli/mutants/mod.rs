@@ -42,11 +42,11 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         return Ok(true);
     }
     let runner = Runner::new(tree::build(&mutated_tree)?, arguments)?;
-    let undetected_count = count_failures(&mutants, |mutant| {
-        let stored_witness = lock(&witnesses).of(mutant);
+    let undetected_count = test_in_parallel(&mutants, |mutant| {
+        let stored_witness = lock(&witnesses).get(mutant);
         let witness = test_mutant(&runner, mutant, stored_witness.as_ref(), arguments)?;
         if arguments.renew && stored_witness.as_ref() != Some(&witness) {
-            lock(&witnesses).replace(mutant, witness)?;
+            lock(&witnesses).insert_and_save(mutant, witness)?;
         }
         Ok(())
     });
@@ -61,7 +61,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
 }
 
 /// Runs a check for each mutant on all cores. Prints those that fail, and returns their number.
-fn count_failures(mutants: &[&Mutant], check: impl Fn(&Mutant) -> Result<(), String> + Sync) -> usize {
+fn test_in_parallel(mutants: &[&Mutant], check: impl Fn(&Mutant) -> Result<(), String> + Sync) -> usize {
     let failure_count = Mutex::new(0);
     each_seed(0..to_u64(mutants.len()), UNSHARDED, processors(), |index| {
         let mutant = mutants[to_usize(index)];
@@ -82,7 +82,7 @@ fn test_mutant(
     arguments: &Arguments,
 ) -> Result<Witness, String> {
     let result = detect(runner, mutant, stored_witness, arguments)?;
-    let Some(witness) = Witness::of(mutant, &result) else {
+    let Some(witness) = Witness::from_result(mutant, &result) else {
         if !arguments.check {
             return Err(format!("it survives {} seeds, and breaks the rule: {}", result.seeds, mutant.rule));
         }
@@ -108,7 +108,7 @@ fn test_mutant(
         }
         if arguments.ablate {
             for kind in BTreeSet::from_iter(scenario.faults.iter().map(|window| window.fault.kind())) {
-                let outcome = if runner.search_without_fault(mutant, kind)?.seed.is_some() {
+                let outcome = if runner.hunt_without_fault_kind(mutant, kind)?.seed.is_some() {
                     "still dies"
                 } else {
                     "escapes"
@@ -136,9 +136,9 @@ fn detect(
             && !arguments.check
             && let Witness::Scenario(scenario) = witness
         {
-            result = runner.run_with_other_seeds(mutant, scenario)?;
+            result = runner.hunt_with_plan(mutant, scenario)?;
         }
     }
     let is_detected = result.seed.is_some();
-    if is_detected || arguments.check { Ok(result) } else { runner.search(mutant) }
+    if is_detected || arguments.check { Ok(result) } else { runner.hunt_new_seeds(mutant) }
 }

@@ -19,7 +19,7 @@ use super::witnesses::Witness;
 use crate::cli::hunt::HuntResult;
 
 /// Maximum number of seeds for a search without one kind of fault.
-const ABLATION_SEEDS: u64 = 100;
+const ABLATION_SEEDS_MAX: u64 = 100;
 /// Number of seeds of a component world that count as one of a cluster. Most take about a millisecond.
 const COMPONENT_SEEDS_PER_CLUSTER_SEED: u64 = 200;
 
@@ -28,83 +28,79 @@ pub(super) struct Runner<'a> {
     simulator: PathBuf,
     arguments: &'a Arguments,
     /// The witnesses that have passed without a mutant, each with its world.
-    passed_controls: Mutex<Vec<(String, Witness)>>,
+    passed_control_runs: Mutex<Vec<(String, Witness)>>,
 }
 
 impl Runner<'_> {
     pub(super) fn new(simulator: PathBuf, arguments: &Arguments) -> Result<Runner<'_>, String> {
         crate::cli::seed_range(arguments.from, arguments.seeds)?;
-        Ok(Runner { simulator, arguments, passed_controls: Mutex::default() })
+        Ok(Runner { simulator, arguments, passed_control_runs: Mutex::default() })
     }
 
     /// Runs a witness with its mutant.
     pub(super) fn replay(&self, mutant: &Mutant, witness: &Witness) -> Result<HuntResult, String> {
-        self.run_witness(self.mutant_command(mutant), witness)
+        self.run_witness(self.hunt_command_with_mutant(mutant), witness)
     }
 
     /// Checks that a witness passes without any mutant. Otherwise its failure proves nothing.
     pub(super) fn check_control_run(&self, mutant: &Mutant, witness: &Witness) -> Result<(), String> {
         let control_run = (mutant.world.clone(), witness.clone());
-        if lock(&self.passed_controls).contains(&control_run) {
+        if lock(&self.passed_control_runs).contains(&control_run) {
             return Ok(());
         }
-        let mut command = self.base_command(mutant);
+        let mut command = self.hunt_command(mutant);
         command.env_remove(MUTANT_VARIABLE);
         if let HuntResult { seed: Some(seed), rule: Some(rule), .. } = self.run_witness(command, witness)? {
             return Err(format!(
                 "its witness, seed {seed}, fails without any mutant; fix that first: {rule}"
             ));
         }
-        lock(&self.passed_controls).push(control_run);
+        lock(&self.passed_control_runs).push(control_run);
         Ok(())
     }
 
     /// Runs the plan of a scenario with other seeds, a tenth as many as a search has.
-    pub(super) fn run_with_other_seeds(
-        &self,
-        mutant: &Mutant,
-        scenario: &Scenario,
-    ) -> Result<HuntResult, String> {
-        let mut command = self.mutant_command(mutant);
+    pub(super) fn hunt_with_plan(&self, mutant: &Mutant, scenario: &Scenario) -> Result<HuntResult, String> {
+        let mut command = self.hunt_command_with_mutant(mutant);
         let _plan_file = attach_plan_file(&mut command, scenario)?;
-        self.run(command, self.arguments.from, self.arguments.seeds.div_ceil(10))
+        self.run_hunt(command, self.arguments.from, self.arguments.seeds.div_ceil(10))
     }
 
     /// Runs new seeds.
-    pub(super) fn search(&self, mutant: &Mutant) -> Result<HuntResult, String> {
-        let mut command = self.mutant_command(mutant);
-        let Arguments { from: first_seed, seeds: seed_count, runs, .. } = self.arguments;
+    pub(super) fn hunt_new_seeds(&self, mutant: &Mutant) -> Result<HuntResult, String> {
+        let mut command = self.hunt_command_with_mutant(mutant);
+        let Arguments { from: first_seed, seeds: seed_count, runs: shrink_runs_max, .. } = self.arguments;
         if !mutant.has_cluster_world() {
             let first_component_seed = 1;
-            return self.run(
+            return self.run_hunt(
                 command,
                 first_component_seed,
                 seed_count.saturating_mul(COMPONENT_SEEDS_PER_CLUSTER_SEED),
             );
         }
-        command.args(["--world", &mutant.world, "--runs", &runs.to_string()]);
+        command.args(["--world", &mutant.world, "--runs", &shrink_runs_max.to_string()]);
         if mutant.on_disk {
             command.arg("--on-disk");
         }
         if let Some(kind) = mutant.fault {
             command.arg(format!("--only={kind}"));
         }
-        self.run(command, *first_seed, *seed_count)
+        self.run_hunt(command, *first_seed, *seed_count)
     }
 
     /// Runs new seeds of a cluster world without one kind of fault.
-    pub(super) fn search_without_fault(
+    pub(super) fn hunt_without_fault_kind(
         &self,
         mutant: &Mutant,
         kind: FaultKind,
     ) -> Result<HuntResult, String> {
-        let mut command = self.mutant_command(mutant);
+        let mut command = self.hunt_command_with_mutant(mutant);
         command.args(["--world", &mutant.world, "--runs=0", "--without", kind.name()]);
-        self.run(command, self.arguments.from, self.arguments.seeds.min(ABLATION_SEEDS))
+        self.run_hunt(command, self.arguments.from, self.arguments.seeds.min(ABLATION_SEEDS_MAX))
     }
 
     /// Returns the command that hunts in the world of a mutant.
-    fn base_command(&self, mutant: &Mutant) -> Command {
+    fn hunt_command(&self, mutant: &Mutant) -> Command {
         let mut command = Command::new(&self.simulator);
         if mutant.has_cluster_world() {
             command.args(["hunt", "--jobs=1"]);
@@ -114,9 +110,9 @@ impl Runner<'_> {
         command
     }
 
-    /// Returns the [base command](Self::base_command) with the mutant enabled.
-    fn mutant_command(&self, mutant: &Mutant) -> Command {
-        let mut command = self.base_command(mutant);
+    /// Returns the [base command](Self::hunt_command) with the mutant enabled.
+    fn hunt_command_with_mutant(&self, mutant: &Mutant) -> Command {
+        let mut command = self.hunt_command(mutant);
         command
             .env(MUTANT_VARIABLE, &mutant.id)
             .args(mutant.ignore.iter().map(|rule| format!("--ignore={rule}")));
@@ -125,16 +121,16 @@ impl Runner<'_> {
 
     fn run_witness(&self, mut command: Command, witness: &Witness) -> Result<HuntResult, String> {
         match witness {
-            Witness::Seed(seed) => self.run(command, *seed, 1),
+            Witness::Seed(seed) => self.run_hunt(command, *seed, 1),
             Witness::Scenario(scenario) => {
                 let _plan_file = attach_plan_file(&mut command, scenario)?;
-                self.run(command, scenario.seed, 1)
+                self.run_hunt(command, scenario.seed, 1)
             }
         }
     }
 
     /// Runs a hunt, and stops it at the time limit, since a mutant may hang.
-    fn run(&self, mut command: Command, first_seed: u64, seed_count: u64) -> Result<HuntResult, String> {
+    fn run_hunt(&self, mut command: Command, first_seed: u64, seed_count: u64) -> Result<HuntResult, String> {
         command.args([format!("--from={first_seed}"), format!("--seeds={seed_count}")]);
         let describe_error =
             |error: std::io::Error| format!("cannot run {}: {error}", self.simulator.display());

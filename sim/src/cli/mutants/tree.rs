@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::joined::join;
+use super::joined::join_mutants;
 use super::list::Mutant;
-use crate::cli::{read, write_if_changed};
+use crate::cli::{read_text, write_if_changed};
 
 /// Names of the files and directories that are not copied.
 const SKIPPED_NAMES: [&str; 2] = [".git", "target"];
@@ -21,7 +21,7 @@ pub(super) fn copy_with_mutants(root: &Path, mutants: &[Mutant]) -> Result<PathB
     }
     let mut mutated_sources = BTreeMap::new();
     for (file, mutants) in mutants_by_file {
-        let text = join(&read(&file)?, &mutants)?;
+        let text = join_mutants(&read_text(&file)?, &mutants)?;
         mutated_sources.insert(file, text);
     }
     let tree_copy = root.join("target/mutants");
@@ -99,6 +99,6 @@ mod tests {
         std::fs::remove_dir_all(from.join("old")).unwrap();
         mirror(&from, &to, &BTreeMap::from([(from.join("kept.rs"), "two".to_owned())])).unwrap();
         assert!(!to.join("old").exists() && to.join("target/build").exists());
-        assert_eq!(read(&to.join("kept.rs")).unwrap(), "two");
+        assert_eq!(read_text(&to.join("kept.rs")).unwrap(), "two");
     }
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::list::Mutant;
 use crate::cli::hunt::HuntResult;
-use crate::cli::{read, write_if_changed};
+use crate::cli::{read_text, write_if_changed};
 
 /// A run in the world of a mutant.
 #[derive(Clone, Deserialize, PartialEq, Serialize)]
@@ -39,7 +39,7 @@ pub(super) struct Witnesses {
 
 impl Witness {
     /// Returns the run that has detected a mutant, if one has.
-    pub(super) fn of(mutant: &Mutant, result: &HuntResult) -> Option<Witness> {
+    pub(super) fn from_result(mutant: &Mutant, result: &HuntResult) -> Option<Witness> {
         if mutant.has_cluster_world() {
             result.scenario.clone().map(Box::new).map(Witness::Scenario)
         } else {
@@ -51,7 +51,7 @@ impl Witness {
 impl Witnesses {
     /// Reads the witnesses of these mutants. A file that does not exist has none.
     pub(super) fn load(path: PathBuf, mutants: &[Mutant]) -> Result<Witnesses, String> {
-        let text = if path.exists() { read(&path)? } else { String::new() };
+        let text = if path.exists() { read_text(&path)? } else { String::new() };
         let mut by_mutant = BTreeMap::new();
         for line in serde_json::Deserializer::from_str(text.trim_start_matches('\u{feff}')).into_iter() {
             let line: Line = line.map_err(|error| format!("{}: {error}", path.display()))?;
@@ -64,12 +64,12 @@ impl Witnesses {
         Ok(Witnesses { path, by_mutant })
     }
 
-    pub(super) fn of(&self, mutant: &Mutant) -> Option<Witness> {
+    pub(super) fn get(&self, mutant: &Mutant) -> Option<Witness> {
         self.by_mutant.get(&mutant.id).cloned()
     }
 
     /// Stores a witness at once, so that an interrupted renewal keeps its results.
-    pub(super) fn replace(&mut self, mutant: &Mutant, witness: Witness) -> Result<(), String> {
+    pub(super) fn insert_and_save(&mut self, mutant: &Mutant, witness: Witness) -> Result<(), String> {
         self.by_mutant.insert(mutant.id.clone(), witness);
         self.save()
     }
