@@ -18,8 +18,8 @@ use tokio::time::{sleep, timeout};
 use crate::offline::{DataDirOptions, open_store};
 use crate::output::Failure;
 use crate::plural::counted;
-use crate::recover::list_partitions;
-use crate::waiting::{NOTICE_AFTER, watch_quorum};
+use crate::recover::format_partitions;
+use crate::waiting::{NOTICE_DELAY, watch_quorum};
 use crate::{file, values};
 
 /// Maximum time to wait for a quorum before falling back to the data directory of a stopped node. It covers the election
@@ -108,7 +108,7 @@ fn warn_of_missing_writes(report: &Report) {
          after index {last_index}, and any record that the node's replicas have not received"
     );
     if !report.partitions_elsewhere.is_empty() {
-        let partitions = list_partitions(&report.partitions_elsewhere);
+        let partitions = format_partitions(&report.partitions_elsewhere);
         eprintln!("warning: it lacks all records of {partitions}, of which node {node} has no replica");
     }
 }
@@ -336,9 +336,9 @@ impl Options {
     }
 }
 
-/// After [`NOTICE_AFTER`], prints the partitions that delay the backup because they have no leader.
+/// After [`NOTICE_DELAY`], prints the partitions that delay the backup because they have no leader.
 async fn report_leaderless_partitions(client: Client) {
-    sleep(NOTICE_AFTER).await;
+    sleep(NOTICE_DELAY).await;
     let Ok((_applied_index, metadata)) = client.metadata().await else { return };
     let mut partitions = Vec::new();
     for id in metadata.leaderless() {
@@ -347,7 +347,7 @@ async fn report_leaderless_partitions(client: Client) {
         }
     }
     if !partitions.is_empty() {
-        eprintln!("waiting for a leader of {}", list_partitions(&partitions));
+        eprintln!("waiting for a leader of {}", format_partitions(&partitions));
     }
 }
 

@@ -236,9 +236,9 @@ fn run_to_completion(command: Command) -> Result<ExitCode, Failure> {
     let is_health_command = matches!(command, Command::Health(_));
     let exit_code = match run_on_runtime(command) {
         Ok(exit_code) => exit_code,
-        // `with_advice` tells the user to run `health`, which would not help here.
+        // `with_quorum_advice` tells the user to run `health`, which would not help here.
         Err(failure) if is_health_command => return Err(failure),
-        Err(failure) => return Err(waiting::with_advice(failure)),
+        Err(failure) => return Err(waiting::with_quorum_advice(failure)),
     };
     output::flush_and_check()?;
     Ok(exit_code)

@@ -33,34 +33,34 @@ pub struct Options {
 }
 
 pub fn recover(options: &Options) -> Result<(), Failure> {
-    let file = crate::file::read(&options.config)?;
-    let (owner, mut storage) = open_to_write(&file)?;
-    let durable = storage.recover()?;
+    let node_file = crate::file::read(&options.config)?;
+    let (owner, mut storage) = open_store_for_writing(&node_file)?;
+    let durable_state = storage.recover()?;
     let wall_time = TokioClock::start().wall();
     let recovery = if options.independent {
-        let recovery = durable.survive_independently(owner.node, wall_time, system_entropy()?)?;
-        file.check_recovery(&durable, &recovery, options.independent)?;
-        explain(&owner, &recovery, None)?;
+        let recovery = durable_state.survive_independently(owner.node, wall_time, system_entropy()?)?;
+        node_file.check_recovery(&durable_state, &recovery, options.independent)?;
+        print_recovery_plan(&owner, &recovery, None)?;
         println!("It becomes an independent cluster, and can never be a member of the original one again.");
-        let address = &file.runnable.advertise_address;
-        if durable.address_of(owner.node).as_ref() == Some(address) {
+        let address = &node_file.runnable.advertise_address;
+        if durable_state.address_of(owner.node).as_ref() == Some(address) {
             println!(
                 "WARNING: it keeps the address {address}, at which the original cluster expects its member."
             );
         }
         recovery
     } else {
-        let recovery = durable.survive_at(owner.node, wall_time)?;
-        file.check_recovery(&durable, &recovery, options.independent)?;
-        explain(&owner, &recovery, Some(BEFORE_CONFIRMING))?;
-        if let Some(Superseded { by: later_generation, .. }) = durable.superseded() {
+        let recovery = durable_state.survive_at(owner.node, wall_time)?;
+        node_file.check_recovery(&durable_state, &recovery, options.independent)?;
+        print_recovery_plan(&owner, &recovery, Some(STEPS_BEFORE_CONFIRMING))?;
+        if let Some(Superseded { by: later_generation, .. }) = durable_state.superseded() {
             println!(
                 "The generation {later_generation} has stopped this node. Its nodes stop in turn when they meet this one."
             );
         }
         recovery
     };
-    if durable.refers_to_database() {
+    if durable_state.refers_to_database() {
         println!(
             "The state is in a database. Verify it with the node's own binary first, and compare its last index."
         );
@@ -74,16 +74,18 @@ pub fn recover(options: &Options) -> Result<(), Failure> {
     }
     storage.write(&recovery.batch)?;
     // The node records it at its start, too.
-    file.note_recovery(&recovery);
+    node_file.note_recovery(&recovery);
     println!("node {} is now the only voter. {NEXT_STEPS}", owner.node);
     Ok(())
 }
 
 /// Opens the store of a stopped node.
-pub fn open_to_write(file: &NodeFile) -> Result<(Owner, SegmentStorage<SystemFolder>), Failure> {
-    let credentials = file.credentials()?;
-    let owner = Owner { cluster: credentials.identity().cluster.clone(), node: file.settings.node_id };
-    let folder = SystemFolder::claim(&file.runnable.data_dir)?;
+pub fn open_store_for_writing(
+    node_file: &NodeFile,
+) -> Result<(Owner, SegmentStorage<SystemFolder>), Failure> {
+    let credentials = node_file.credentials()?;
+    let owner = Owner { cluster: credentials.identity().cluster.clone(), node: node_file.settings.node_id };
+    let folder = SystemFolder::claim(&node_file.runnable.data_dir)?;
     check_no_unfinished_recovery(&folder)?;
     let salt = system_entropy()?.stream("segment salt", 0).draw();
     let storage = SegmentStorage::resume(folder, &owner, salt, |_progress| {})?;
@@ -91,7 +93,7 @@ pub fn open_to_write(file: &NodeFile) -> Result<(Owner, SegmentStorage<SystemFol
 }
 
 /// Steps that come before the confirmation if the cluster had other members.
-const BEFORE_CONFIRMING: &str = "Before you confirm:
+const STEPS_BEFORE_CONFIRMING: &str = "Before you confirm:
   1. Stop all surviving nodes, and make sure that their wall clocks are correct.
   2. Run `recover` on each of them without confirming. Compare the output, and choose one node.
   3. Keep all other members from starting, as far as you can reach their hosts.
@@ -104,7 +106,7 @@ pub const NEXT_STEPS: &str = "Start it, and add nodes with new IDs and empty dat
 const LISTED_PARTITIONS_MAX: usize = 20;
 
 /// Lists partitions, up to [`LISTED_PARTITIONS_MAX`].
-pub fn list_partitions(partitions: &[(String, u32)]) -> String {
+pub fn format_partitions(partitions: &[(String, u32)]) -> String {
     let listed_names =
         partitions.iter().take(LISTED_PARTITIONS_MAX).map(|(topic, number)| format!("{topic}/{number}"));
     let names = listed_names.collect::<Vec<_>>().join(", ");
@@ -116,7 +118,7 @@ pub fn list_partitions(partitions: &[(String, u32)]) -> String {
 }
 
 /// Prints which partitions the remaining node holds, and what is lost.
-fn explain_partitions(holdings: &Holdings) {
+fn print_partition_losses(holdings: &Holdings) {
     let Holdings { complete, partial, missing } = holdings;
     println!(
         "  partitions on this node      {complete} complete, {} incomplete, {} missing",
@@ -124,29 +126,33 @@ fn explain_partitions(holdings: &Holdings) {
         missing.len()
     );
     if !partial.is_empty() {
-        println!("LOST: records that only other nodes had, of {}.", list_partitions(partial));
+        println!("LOST: records that only other nodes had, of {}.", format_partitions(partial));
     }
     if !missing.is_empty() {
         println!(
             "LOST: all records of {}. `topic elect` restarts these partitions empty.",
-            list_partitions(missing)
+            format_partitions(missing)
         );
     }
 }
 
 /// Prints what the remaining node keeps, and what is lost. If there were other members, a warning and the `advice` follow, if there is any.
-pub fn explain(owner: &Owner, recovery: &ForcedRecovery, advice: Option<&str>) -> Result<(), Failure> {
+pub fn print_recovery_plan(
+    owner: &Owner,
+    recovery: &ForcedRecovery,
+    advice: Option<&str>,
+) -> Result<(), Failure> {
     let join_with_commas = |nodes: &mut dyn Iterator<Item = String>| nodes.collect::<Vec<_>>().join(", ");
-    let members = &recovery.members;
-    let other_members = members.members().filter(|node| *node != owner.node);
+    let membership = &recovery.members;
+    let other_members = membership.members().filter(|node| *node != owner.node);
     println!("node {} of cluster {}", owner.node, owner.cluster);
     println!(
         "  voters, as far as it knows   {}",
-        join_with_commas(&mut members.voters().iter().map(ToString::to_string))
+        join_with_commas(&mut membership.voters().iter().map(ToString::to_string))
     );
     println!("  its log ends at index        {}, in term {}", recovery.last, recovery.last_term);
     println!("  known to be committed up to  {}", recovery.commit);
-    explain_partitions(&recovery.holdings(owner.node)?);
+    print_partition_losses(&recovery.holdings(owner.node)?);
     println!(
         "It becomes the only voter, with the only copy of each partition. Its whole log then counts as committed."
     );

@@ -17,7 +17,7 @@ use rivven_cluster::quic::system_entropy;
 use crate::confirm::confirm_by_name;
 use crate::offline::open_backup_input;
 use crate::output::Failure;
-use crate::recover::{NEXT_STEPS, explain};
+use crate::recover::{NEXT_STEPS, print_recovery_plan};
 use crate::{file, join, values};
 
 /// Restore a backup as a new single-voter cluster.
@@ -67,24 +67,24 @@ pub struct Options {
 }
 
 /// Condition for restoring a backup of a cluster that had other members.
-const ONLY_IF_ALL_ARE_LOST: &str =
+const PREFER_RECOVER_ADVICE: &str =
     "Restore a backup only if all nodes are lost. If one survives, run `recover` on it instead.";
 
 pub fn restore(options: &Options) -> Result<(), Failure> {
     let config_path =
         options.folder.as_ref().map_or_else(|| options.config.clone(), |folder| folder.join("node.yaml"));
     let Some(backup_path) = &options.from else { return abandon(&config_path) };
-    let existing_file = if config_path.exists() { Some(NodeFile::read(&config_path)?) } else { None };
-    let keep_from_starting = || mark_unfinished(options, &config_path, existing_file.as_ref());
+    let existing_config = if config_path.exists() { Some(NodeFile::read(&config_path)?) } else { None };
+    let mark_as_unfinished = || mark_unfinished(options, &config_path, existing_config.as_ref());
     // Without --yes, the operator can still decline, which must leave the directory unchanged. It is then marked only if
     // the restore fails.
     if options.yes {
-        keep_from_starting();
+        mark_as_unfinished();
     }
-    match confirm_and_restore(options, backup_path, &config_path, existing_file.as_ref()) {
+    match confirm_and_restore(options, backup_path, &config_path, existing_config.as_ref()) {
         Ok(Outcome::Restored) => Ok(()),
         Ok(Outcome::Declined) => Err(Failure("nothing was changed".to_owned())),
-        Err(Failure(reason)) => Err(Failure(match keep_from_starting() {
+        Err(Failure(reason)) => Err(Failure(match mark_as_unfinished() {
             Some(data_dir) => {
                 let place = data_dir.display().to_string();
                 format!("{reason}\n{}", StorageError::Unfinished { place })
@@ -100,33 +100,33 @@ pub fn restore(options: &Options) -> Result<(), Failure> {
 fn mark_unfinished(
     options: &Options,
     config_path: &Path,
-    existing_file: Option<&NodeFile>,
+    existing_config: Option<&NodeFile>,
 ) -> Option<PathBuf> {
-    if let Some(file) = existing_file {
-        let is_marked = file.begin_restore().ok()?;
-        return is_marked.then(|| file.runnable.data_dir.clone());
+    if let Some(node_file) = existing_config {
+        let is_marked = node_file.begin_restore().ok()?;
+        return is_marked.then(|| node_file.runnable.data_dir.clone());
     }
     // Without a CA, the operator has to run `init` next, which a marker would prevent.
     let has_authority = options.authority.is_some() || config_path.with_file_name("authority").exists();
     if !config_path.ends_with("node.yaml") || !has_authority {
         return None;
     }
-    let is_marked = folder_of(config_path).ok()?.begin_restore().ok()?;
+    let is_marked = open_node_folder(config_path).ok()?.begin_restore().ok()?;
     is_marked.then(|| config_path.with_file_name("data"))
 }
 
 fn abandon(config_path: &Path) -> Result<(), Failure> {
-    let (is_abandoned, data_dir) = if config_path.ends_with("node.yaml")
+    let (was_unfinished, data_dir) = if config_path.ends_with("node.yaml")
         && !config_path.exists()
         && config_path.with_file_name("data").exists()
     {
-        (folder_of(config_path)?.abandon_restore()?, config_path.with_file_name("data"))
+        (open_node_folder(config_path)?.abandon_restore()?, config_path.with_file_name("data"))
     } else {
-        let file = file::read(config_path)?;
-        (file.abandon_restore()?, file.runnable.data_dir)
+        let node_file = file::read(config_path)?;
+        (node_file.abandon_restore()?, node_file.runnable.data_dir)
     };
     let data_dir = data_dir.display();
-    if is_abandoned {
+    if was_unfinished {
         println!(
             "the restore is abandoned, and {data_dir} has no data. A node that starts there can bootstrap an empty cluster if it \
              is fresh from `init`, was set up by hand, or runs with --found"
@@ -137,7 +137,7 @@ fn abandon(config_path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-fn folder_of(config_path: &Path) -> Result<NodeFolder, Failure> {
+fn open_node_folder(config_path: &Path) -> Result<NodeFolder, Failure> {
     Ok(NodeFolder::open(config_path.parent().unwrap_or(config_path))?)
 }
 
@@ -150,55 +150,56 @@ fn confirm_and_restore(
     options: &Options,
     backup_path: &Path,
     config_path: &Path,
-    existing_file: Option<&NodeFile>,
+    existing_config: Option<&NodeFile>,
 ) -> Result<Outcome, Failure> {
-    let input_error = |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", backup_path.display()));
+    let to_input_failure =
+        |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", backup_path.display()));
     // `Some` if only the data is restored, for the node of this file. `None` if the whole node is set up.
-    let configured_node = if options.sets_up_whole_node() { None } else { existing_file };
+    let kept_config = if options.sets_up_whole_node() { None } else { existing_config };
     let open_backup = || {
-        let input = BufReader::new(open_backup_input(backup_path).map_err(|error| input_error(&error))?);
-        let backup = Backup::read(input).map_err(|error| input_error(&error))?;
+        let input = BufReader::new(open_backup_input(backup_path).map_err(|error| to_input_failure(&error))?);
+        let backup = Backup::read(input).map_err(|error| to_input_failure(&error))?;
         backup.check_database()?;
         let backup = if options.independent { backup.independent(system_entropy()?) } else { backup };
-        match configured_node {
-            Some(file) => file.adopt_backup(backup).map_err(|error| input_error(&error)),
+        match kept_config {
+            Some(node_file) => node_file.adopt_backup(backup).map_err(|error| to_input_failure(&error)),
             None => Ok::<_, Failure>(backup),
         }
     };
     let backup = open_backup()?;
     let owner = backup.owner().clone();
-    check_target(options, config_path, existing_file, &backup)?;
-    let advice = if options.independent { None } else { Some(ONLY_IF_ALL_ARE_LOST) };
+    check_preconditions(options, config_path, existing_config, &backup)?;
+    let advice = if options.independent { None } else { Some(PREFER_RECOVER_ADVICE) };
     // The cluster state at the beginning of the backup, which is known without reading the records.
-    let recovery_at_start = backup.survivor()?;
+    let preliminary_recovery = backup.survivor()?;
     let can_read_twice = backup_path.is_file() && backup_path != Path::new("-");
     if can_read_twice {
-        let (recovery, gaps) = open_backup()?.preview().map_err(|error| input_error(&error))?;
-        explain(&owner, &recovery, advice)?;
+        let (recovery, gaps) = open_backup()?.preview().map_err(|error| to_input_failure(&error))?;
+        print_recovery_plan(&owner, &recovery, advice)?;
         for gap in gaps.iter() {
             println!("LOST: {gap}");
         }
     } else {
-        explain(&owner, &recovery_at_start, advice)?;
+        print_recovery_plan(&owner, &preliminary_recovery, advice)?;
         println!("A stream can be read only once, so the records that it lacks are reported at its end.");
     }
     if !options.yes && !confirm_by_name("cluster", owner.cluster.as_str())? {
         return Ok(Outcome::Declined);
     }
-    let restore_result = match configured_node {
-        Some(file) => file.restore_backup(backup),
-        None => folder_of(config_path)?.restore(backup, &options.to_restore_options()),
+    let restore_result = match kept_config {
+        Some(node_file) => node_file.restore_backup(backup),
+        None => open_node_folder(config_path)?.restore(backup, &options.to_restore_options()),
     };
-    let contents = restore_result.map_err(|error| {
+    let backup_summary = restore_result.map_err(|error| {
         let is_input_error =
             matches!(error, OfflineError::Backup(BackupError::Damaged(_) | BackupError::Io(_)));
-        if is_input_error { input_error(&error) } else { error.into() }
+        if is_input_error { to_input_failure(&error) } else { error.into() }
     })?;
     println!(
         "node {} is restored up to index {}, as the only voter. {NEXT_STEPS}",
-        owner.node, contents.last
+        owner.node, backup_summary.last
     );
-    if configured_node.is_none() {
+    if kept_config.is_none() {
         let address = NodeFile::read(config_path)?.runnable.advertise_address;
         println!(
             "Its file is {}, and its address {address}. `token create` lets other hosts join it.",
@@ -212,7 +213,7 @@ fn confirm_and_restore(
         );
     }
     let operator_revocation = Revocation::Name(Caller::Operator.into());
-    if recovery_at_start
+    if preliminary_recovery
         .policy()
         .is_some_and(|policy| policy.revocations().any(|revocation| *revocation == operator_revocation))
     {
@@ -223,8 +224,8 @@ fn confirm_and_restore(
 
 fn warn_of_revoked_operator(config_path: &Path) {
     match CertificateId::read(&file::operator_key_stem(config_path).with_extension("pem")) {
-        Ok((_, name)) if name.name().is_some() => {
-            println!("The name `operator` is revoked, so operator.pem is for {name}.")
+        Ok((_, principal)) if principal.name().is_some() => {
+            println!("The name `operator` is revoked, so operator.pem is for {principal}.")
         }
         Ok(_) | Err(_) => println!(
             "The name `operator` is revoked, so operator.pem does not work. Use the file of a named operator with --operator, or \
@@ -249,25 +250,25 @@ fn warn_of_missing_root(config_path: &Path) {
 }
 
 /// Checks what can be checked before the confirmation.
-fn check_target(
+fn check_preconditions(
     options: &Options,
     config_path: &Path,
-    existing_file: Option<&NodeFile>,
+    existing_config: Option<&NodeFile>,
     backup: &Backup<impl Read>,
 ) -> Result<(), Failure> {
-    if (existing_file.is_none() || options.sets_up_whole_node()) && !config_path.ends_with("node.yaml") {
+    if (existing_config.is_none() || options.sets_up_whole_node()) && !config_path.ends_with("node.yaml") {
         let advice = "to set up a whole node, name its directory with --folder; to restore only the data, name the node's \
                       existing file with --config, and omit --authority, --address and --metrics";
         return Err(Failure(format!("{}: {advice}", config_path.display())));
     }
     let can_use_backup_address = !options.independent && backup.address().is_some();
-    if existing_file.is_none() && options.address.is_none() && !can_use_backup_address {
+    if existing_config.is_none() && options.address.is_none() && !can_use_backup_address {
         return Err(Failure("the restored node needs an address: pass --address".to_owned()));
     }
-    if let Some(file) = existing_file
-        && file.runnable.data_dir.exists()
+    if let Some(node_file) = existing_config
+        && node_file.runnable.data_dir.exists()
     {
-        check_vacant(&SystemFolder::look(&file.runnable.data_dir)?)?;
+        check_vacant(&SystemFolder::look(&node_file.runnable.data_dir)?)?;
     }
     Ok(())
 }

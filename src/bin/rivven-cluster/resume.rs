@@ -6,7 +6,7 @@ use rivven_cluster::driver::Storage as _;
 
 use crate::confirm::confirm_by_name;
 use crate::output::Failure;
-use crate::recover::open_to_write;
+use crate::recover::open_store_for_writing;
 
 /// Undo the halt of a node that a recovered or restored cluster has superseded.
 ///
@@ -27,10 +27,10 @@ pub struct Options {
 }
 
 pub fn resume(options: &Options) -> Result<(), Failure> {
-    let (owner, mut storage) = open_to_write(&crate::file::read(&options.config)?)?;
-    let durable = storage.recover()?;
+    let (owner, mut storage) = open_store_for_writing(&crate::file::read(&options.config)?)?;
+    let durable_state = storage.recover()?;
     // Only a superseded node has a batch that undoes its halt.
-    let (Some(superseded), Some(batch)) = (durable.superseded(), durable.resume()) else {
+    let (Some(superseded), Some(resume_batch)) = (durable_state.superseded(), durable_state.resume()) else {
         println!("no later generation has stopped node {}; nothing was changed", owner.node);
         return Ok(());
     };
@@ -48,7 +48,7 @@ pub fn resume(options: &Options) -> Result<(), Failure> {
     if !options.yes && !confirm_by_name("cluster", owner.cluster.as_str())? {
         return Err(Failure("nothing was changed".to_owned()));
     }
-    storage.write(&batch)?;
+    storage.write(&resume_batch)?;
     println!("node {} can start again", owner.node);
     Ok(())
 }

@@ -52,55 +52,55 @@ pub struct Options {
 }
 
 /// Exit code for a failure that a restart does not fix (`EX_CONFIG`).
-const EXIT_NEEDS_CORRECTION: u8 = 78;
+const EXIT_PERMANENT_FAILURE: u8 = 78;
 
 /// Reason why the node does not run, or has stopped by itself.
-enum StopReason {
+enum RunError {
     /// Another start can succeed.
     Transient(Failure),
     /// Another start would fail in the same way.
     Permanent(Failure),
 }
 
-impl<E: Into<Failure>> From<E> for StopReason {
-    fn from(error: E) -> StopReason {
-        StopReason::Transient(error.into())
+impl<E: Into<Failure>> From<E> for RunError {
+    fn from(error: E) -> RunError {
+        RunError::Transient(error.into())
     }
 }
 
-impl StopReason {
-    fn new(error: &impl std::fmt::Display, needs_correction: bool) -> StopReason {
+impl RunError {
+    fn new(error: &impl std::fmt::Display, is_permanent: bool) -> RunError {
         let failure = Failure(error.to_string());
-        if needs_correction { StopReason::Permanent(failure) } else { StopReason::Transient(failure) }
+        if is_permanent { RunError::Permanent(failure) } else { RunError::Transient(failure) }
     }
 }
 
 pub async fn run(options: &Options) -> Result<ExitCode, Failure> {
     match run_node(options).await {
         Ok(()) => Ok(ExitCode::SUCCESS),
-        Err(StopReason::Transient(failure)) => Err(failure),
-        Err(StopReason::Permanent(failure)) => {
+        Err(RunError::Transient(failure)) => Err(failure),
+        Err(RunError::Permanent(failure)) => {
             LOG.send(format!("error: {failure}\n").into_bytes());
-            Ok(ExitCode::from(EXIT_NEEDS_CORRECTION))
+            Ok(ExitCode::from(EXIT_PERMANENT_FAILURE))
         }
     }
 }
 
-async fn run_node(options: &Options) -> Result<(), StopReason> {
+async fn run_node(options: &Options) -> Result<(), RunError> {
     EVENTS.start(&std::io::stdout())?;
     let mut stop_signals =
         Signals::listen(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
-    let flight_requests = signal(SignalKind::user_defined1())?;
+    let dump_signal = signal(SignalKind::user_defined1())?;
     tokio::select! {
         biased;
         prepare_result = options.unattended.prepare(&options.config) => {
-            prepare_result.map_err(StopReason::Permanent)?;
+            prepare_result.map_err(RunError::Permanent)?;
         }
         _ = stop_signals.next() => return Ok(()),
     }
-    let mut file = crate::file::read(&options.config).map_err(StopReason::Permanent)?;
+    let mut node_file = crate::file::read(&options.config).map_err(RunError::Permanent)?;
     // With `--found`, the node bootstraps a new cluster.
-    file.founds = options.found;
+    node_file.founds = options.found;
     if let Some(directory) = &options.authority
         && !Authority::exists(directory)
     {
@@ -109,34 +109,34 @@ async fn run_node(options: &Options) -> Result<(), StopReason> {
             directory.display()
         );
     }
-    file.authority = options.authority.clone().unwrap_or(file.authority);
-    let node_id = file.settings.node_id;
-    let bind_address = file.settings.bind_address;
-    let address = file.runnable.advertise_address.clone();
+    node_file.authority = options.authority.clone().unwrap_or(node_file.authority);
+    let node_id = node_file.settings.node_id;
+    let bind_address = node_file.settings.bind_address;
+    let advertise_address = node_file.runnable.advertise_address.clone();
     if options.timestamps || (!options.json && std::io::stdout().is_terminal()) {
         enable_timestamps();
     }
     let print_event = if options.json { print_json } else { print_text };
     let start_result = tokio::select! {
         biased;
-        start_result = file.start_boxed(Box::new(KeyValue::default()), print_event) => start_result,
+        start_result = node_file.start_boxed(Box::new(KeyValue::default()), print_event) => start_result,
         // Opening the store can take long, and tolerates a crash at any point.
         _ = stop_signals.next() => return Ok(()),
     };
-    let node = start_result.map_err(|error| StopReason::new(&error, error.needs_correction()))?;
+    let node = start_result.map_err(|error| RunError::new(&error, error.needs_correction()))?;
     // Registers the counter, so that it is exported before the first line is dropped.
     metrics::counter!("rivven_lines_dropped_total").increment(0);
     if !options.json {
-        print_line(&format!("node {node_id} listens on {bind_address}, and advertises {address}"));
+        print_line(&format!("node {node_id} listens on {bind_address}, and advertises {advertise_address}"));
     }
     let supervisor = Supervisor::connect();
     supervisor.notify_ready();
-    tokio::spawn(write_flights(flight_requests, node.recorder().cloned()));
+    tokio::spawn(dump_recording_on_signal(dump_signal, node.recorder().cloned()));
     tokio::select! {
         stop_result = node.stopped() => return match stop_result {
             // The node was removed on request, so this is no failure.
             Ok(()) | Err(RaftNodeError::Driver(DriverError::Halted(Halt::Removed))) => Ok(()),
-            Err(RaftNodeError::Driver(error)) => Err(StopReason::new(&error, error.needs_correction())),
+            Err(RaftNodeError::Driver(error)) => Err(RunError::new(&error, error.needs_correction())),
             Err(error) => Err(error.into()),
         },
         () = supervisor.feed_watchdog() => {}
@@ -146,7 +146,7 @@ async fn run_node(options: &Options) -> Result<(), StopReason> {
     tokio::select! {
         biased;
         stop_result = node.shutdown() => stop_result?,
-        () = stop_signals.wait_for_repetition() => return Err(StopReason::Transient(Failure("a second signal has cut the graceful shutdown short".to_owned()))),
+        () = stop_signals.wait_for_second_request() => return Err(RunError::Transient(Failure("a second signal has cut the graceful shutdown short".to_owned()))),
     }
     if !options.json {
         print_line(&format!("node {node_id} has stopped"));
@@ -155,8 +155,8 @@ async fn run_node(options: &Options) -> Result<(), StopReason> {
 }
 
 /// Writes the recording to a file on each SIGUSR1. The log reports the result.
-async fn write_flights(mut flight_requests: Signal, recorder: Option<Trigger>) {
-    while flight_requests.recv().await.is_some() {
+async fn dump_recording_on_signal(mut dump_signal: Signal, recorder: Option<Trigger>) {
+    while dump_signal.recv().await.is_some() {
         match &recorder {
             Some(recorder) => drop(recorder.write().await),
             None => {

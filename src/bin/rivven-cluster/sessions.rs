@@ -67,24 +67,24 @@ pub async fn session(Options { action }: &Options) -> Result<(), Failure> {
                 sessions.iter().for_each(print_session);
             }
         }
-        Action::End { selector, is_unsafe, .. } => end(&client, *selector, *is_unsafe).await?,
+        Action::End { selector, is_unsafe, .. } => end_sessions(&client, *selector, *is_unsafe).await?,
     }
     client.close();
     Ok(())
 }
 
-async fn end(client: &Client, selector: SessionSelector, is_unsafe: bool) -> Result<(), Failure> {
+async fn end_sessions(client: &Client, selector: SessionSelector, is_unsafe: bool) -> Result<(), Failure> {
     let release = if is_unsafe { Release::UnsafeImmediate } else { Release::AtExpiry };
-    let ended_sessions = match &client.end_sessions(selector, release).await?[..] {
+    let ended_text = match &client.end_sessions(selector, release).await?[..] {
         [] => return Err(Failure("no open session has this name or ID: see `session list`".to_owned())),
         [id] => format!("session {id}"),
         session_ids => format!("{} sessions", session_ids.len()),
     };
     if is_unsafe {
-        println!("ended {ended_sessions}; the locks and keys are released");
+        println!("ended {ended_text}; the locks and keys are released");
     } else {
         println!(
-            "ended {ended_sessions}; the locks and keys are released when the TTL is over, which `session list` shows"
+            "ended {ended_text}; the locks and keys are released when the TTL is over, which `session list` shows"
         );
     }
     Ok(())
@@ -99,13 +99,13 @@ fn print_session(session: &SessionStatus) {
     if let Some(description) = &session.description {
         println!("{:12}{}", "", String::from_utf8_lossy(description).escape_debug());
     }
-    for place in &session.places {
+    for queue_entry in &session.places {
         println!(
             "{:12}{} {:?}{}",
             "",
-            queue_kind(place),
-            place.name,
-            if place.is_waiting { " (waiting)" } else { "" }
+            queue_kind(queue_entry),
+            queue_entry.name,
+            if queue_entry.is_waiting { " (waiting)" } else { "" }
         );
     }
     for key in &session.keys {
@@ -114,7 +114,7 @@ fn print_session(session: &SessionStatus) {
 }
 
 fn to_json(session: &SessionStatus) -> Value {
-    let place = |place: &SessionPlace| json!({ "kind": queue_kind(place), "name": place.name, "waiting": place.is_waiting });
+    let queue_entry = |queue_entry: &SessionPlace| json!({ "kind": queue_kind(queue_entry), "name": queue_entry.name, "waiting": queue_entry.is_waiting });
     json!({
         "id": session.id.value(),
         "owner": session.owner.as_ref().map(Principal::to_string),
@@ -122,11 +122,11 @@ fn to_json(session: &SessionStatus) -> Value {
         "remaining_ms": session.remaining.as_millis(),
         "ended": session.is_ended,
         "description": session.description.as_deref().map(String::from_utf8_lossy),
-        "locks": Vec::from_iter(session.places.iter().map(place)),
+        "locks": Vec::from_iter(session.places.iter().map(queue_entry)),
         "keys": Vec::from_iter(session.keys.iter().map(|key| String::from_utf8_lossy(key))),
     })
 }
 
-fn queue_kind(place: &SessionPlace) -> String {
-    format!("{:?}", place.queue).to_lowercase()
+fn queue_kind(queue_entry: &SessionPlace) -> String {
+    format!("{:?}", queue_entry.queue).to_lowercase()
 }

@@ -8,7 +8,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Duration, Instant};
 
 /// Time within which further signals belong to the same request to stop.
-const DEBOUNCE_TIME: Duration = Duration::from_secs(1);
+const DEBOUNCE_WINDOW: Duration = Duration::from_secs(1);
 
 /// Signals that this process handles.
 pub struct Signals(Vec<(SignalKind, Signal)>);
@@ -45,11 +45,11 @@ impl Signals {
     }
 
     /// Waits for a second request to stop. A terminal that closes, or a supervisor, may send one request as several signals.
-    pub async fn wait_for_repetition(&mut self) {
+    pub async fn wait_for_second_request(&mut self) {
         let first_signal_at = Instant::now();
         loop {
             let kind = self.next().await;
-            if kind != SignalKind::hangup() && first_signal_at.elapsed() >= DEBOUNCE_TIME {
+            if kind != SignalKind::hangup() && first_signal_at.elapsed() >= DEBOUNCE_WINDOW {
                 return;
             }
         }

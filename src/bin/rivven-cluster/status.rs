@@ -43,7 +43,7 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
     let wait_limit = options.target.connection.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let Target { client, address, data_dir } = options.target.open(wait_limit).await?;
     let mut last_error = "it does not answer".to_owned();
-    let status_retries = timeout(wait_limit, async {
+    let poll_status = timeout(wait_limit, async {
         loop {
             match client.status(&address).await {
                 Ok(status) => break status,
@@ -52,7 +52,7 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
             sleep(RETRY_DELAY).await;
         }
     });
-    let status = with_wait_notice(&format!("{address} to answer"), status_retries).await;
+    let status = with_wait_notice(&format!("{address} to answer"), poll_status).await;
     // A node that is still starting reports its progress in its data directory, which explains more than the error.
     let last_error = data_dir.and_then(|data_dir| StartReport::read(&data_dir)).unwrap_or(last_error);
     let status = status
@@ -96,7 +96,7 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
     } else {
         print_status(&status);
         if let Some(machine_status) = &machine_status {
-            print_machine(machine_status);
+            print_state_machine(machine_status);
         }
         print_health(&readiness_result, health.as_ref());
     }
@@ -197,7 +197,7 @@ struct StatusJson<'a> {
     problems: Vec<ProblemJson>,
 }
 
-fn print_machine(machine_status: &MachineStatus) {
+fn print_state_machine(machine_status: &MachineStatus) {
     let versions = machine_status.rules.versions();
     let supported_versions = if versions.start() == versions.end() {
         format!("version {}", versions.end())
@@ -225,7 +225,7 @@ fn print_machine(machine_status: &MachineStatus) {
 }
 
 /// Formats the initial members of a cluster as `1, 2, 3`.
-fn format_voters(voters: &VoterSet) -> String {
+fn format_initial_members(voters: &VoterSet) -> String {
     let ids: Vec<String> = voters.voters().iter().map(ToString::to_string).collect();
     ids.join(", ")
 }
@@ -235,17 +235,22 @@ pub fn describe_formation(formation: &FormationState) -> String {
     match formation {
         FormationState::Fresh => "not formed: waiting for all peers".to_owned(),
         FormationState::Pledged(voters) => {
-            format!("not formed: waiting for the initial members ({}) to agree", format_voters(voters))
+            format!(
+                "not formed: waiting for the initial members ({}) to agree",
+                format_initial_members(voters)
+            )
         }
-        FormationState::Formed(voters) => format!("formed (initial members: {})", format_voters(voters)),
+        FormationState::Formed(voters) => {
+            format!("formed (initial members: {})", format_initial_members(voters))
+        }
         FormationState::Joined { cluster, .. } => {
-            format!("formed (initial members: {}); this node joined later", format_voters(cluster))
+            format!("formed (initial members: {}); this node joined later", format_initial_members(cluster))
         }
         FormationState::Joining { cluster, repairs: false, .. } => {
-            format!("joining: waiting to be admitted (initial members: {})", format_voters(cluster))
+            format!("joining: waiting to be admitted (initial members: {})", format_initial_members(cluster))
         }
         FormationState::Joining { cluster, repairs: true, .. } => {
-            format!("disk damaged: waiting to rejoin (initial members: {})", format_voters(cluster))
+            format!("disk damaged: waiting to rejoin (initial members: {})", format_initial_members(cluster))
         }
         FormationState::Damaged => "disk damaged: waiting for a member of its cluster".to_owned(),
         FormationState::Removed => "removed: the id of this node must not be used again".to_owned(),

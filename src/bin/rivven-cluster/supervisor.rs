@@ -15,15 +15,16 @@ impl Supervisor {
         if std::env::var_os("NOTIFY_SOCKET").is_none() {
             return Supervisor(None);
         }
-        let (sender, states) = channel();
-        let notify_all = move || {
-            for state in states {
+        let (sender, state_receiver) = channel();
+        let forward_to_systemd = move || {
+            for state in state_receiver {
                 if let Err(error) = sd_notify::notify(&[state]) {
                     tracing::warn!("cannot notify systemd: {error}");
                 }
             }
         };
-        let spawn_result = std::thread::Builder::new().name("rivven systemd".to_owned()).spawn(notify_all);
+        let spawn_result =
+            std::thread::Builder::new().name("rivven systemd".to_owned()).spawn(forward_to_systemd);
         Supervisor(spawn_result.is_ok().then_some(sender))
     }
 

@@ -48,7 +48,9 @@ impl TargetOptions {
         let client = cluster_config.open_client(&cluster_config.credentials, timeout)?;
         let address = self.address(&cluster_config, &client).await?;
         let data_dir = match cluster_config.node_file {
-            Some(file) if file.runnable.advertise_address == address => Some(file.runnable.data_dir),
+            Some(node_file) if node_file.runnable.advertise_address == address => {
+                Some(node_file.runnable.data_dir)
+            }
             Some(_) | None => None,
         };
         Ok(Target { client, address, data_dir })
@@ -57,11 +59,11 @@ impl TargetOptions {
     async fn address(&self, cluster_config: &ClusterConfig, client: &Client) -> Result<PeerName, Failure> {
         match (&self.node, &cluster_config.node_file) {
             (Some(NodeSelector::Address(address)), _) => Ok(address.clone()),
-            (Some(NodeSelector::Id(node)), Some(file)) if *node == file.settings.node_id => {
-                Ok(file.runnable.advertise_address.clone())
+            (Some(NodeSelector::Id(node)), Some(node_file)) if *node == node_file.settings.node_id => {
+                Ok(node_file.runnable.advertise_address.clone())
             }
             (Some(NodeSelector::Id(node)), _) => look_up_address(client, *node).await,
-            (None, Some(file)) => Ok(file.runnable.advertise_address.clone()),
+            (None, Some(node_file)) => Ok(node_file.runnable.advertise_address.clone()),
             (None, None) => {
                 let addresses: Vec<&str> = cluster_config.addresses.iter().map(PeerName::as_str).collect();
                 Err(Failure(format!(

@@ -11,7 +11,7 @@ use crate::output::{Failure, print_json};
 use crate::values;
 
 /// Maximum lifetime of a token, in seconds.
-const YEAR_SECONDS: u64 = 366 * 24 * 3600;
+const TTL_SECONDS_MAX: u64 = 366 * 24 * 3600;
 const SIGNING_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Create, list and revoke join tokens.
@@ -34,7 +34,7 @@ enum Action {
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
         uses: u32,
         /// Time until the token expires, at most `366d`.
-        #[arg(long, default_value = "1h", value_parser = values::seconds::<u64, 1, YEAR_SECONDS>, value_name = "TIME")]
+        #[arg(long, default_value = "1h", value_parser = values::seconds::<u64, 1, TTL_SECONDS_MAX>, value_name = "TIME")]
         ttl: u64,
     },
     /// List the tokens, without their secrets.
@@ -116,23 +116,23 @@ pub async fn token(Options { action }: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn sign(client: &Client, authority: &Path, follows: bool) -> Result<(), Failure> {
+async fn sign(client: &Client, authority_dir: &Path, is_following: bool) -> Result<(), Failure> {
     // A wrong path ends the command. Later, the files may be in the middle of their replacement.
-    Authority::read(authority)?;
+    Authority::read(authority_dir)?;
     let mut last_reported_error = String::new();
     loop {
-        let attempt = async { client.sign_pending_joins(&Authority::read(authority)?).await };
+        let attempt = async { client.sign_pending_joins(&Authority::read(authority_dir)?).await };
         match attempt.await {
-            Ok(nodes) if nodes.is_empty() && !follows => {
+            Ok(signed_nodes) if signed_nodes.is_empty() && !is_following => {
                 println!("no joining node is waiting for a certificate")
             }
-            Ok(nodes) => {
+            Ok(signed_nodes) => {
                 last_reported_error.clear();
-                for node in nodes.iter() {
+                for node in signed_nodes.iter() {
                     println!("signed the certificate of node {node}");
                 }
             }
-            Err(error) if follows => {
+            Err(error) if is_following => {
                 if last_reported_error != error.to_string() {
                     last_reported_error = error.to_string();
                     eprintln!("cannot sign, retrying: {error}");
@@ -140,7 +140,7 @@ async fn sign(client: &Client, authority: &Path, follows: bool) -> Result<(), Fa
             }
             Err(error) => return Err(error.into()),
         }
-        if !follows {
+        if !is_following {
             return Ok(());
         }
         sleep(SIGNING_INTERVAL).await;

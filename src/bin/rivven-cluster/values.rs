@@ -8,12 +8,12 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use rivven_cluster::config::{QuantityError, parse_duration, parse_size};
 
 /// Longest duration, in seconds. It is as good as for ever, and overflows no deadline.
-const TWO_CENTURIES_SECONDS: u64 = 200 * 365 * 86_400;
+const DURATION_SECONDS_MAX: u64 = 200 * 365 * 86_400;
 
 /// Parses a duration. A number without a unit means seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
     parse_duration(text)
-        .map(|time| time.min(Duration::from_secs(TWO_CENTURIES_SECONDS)))
+        .map(|time| time.min(Duration::from_secs(DURATION_SECONDS_MAX)))
         .map_err(|error| error.to_string())
 }
 
@@ -31,7 +31,7 @@ pub fn seconds<T: TryFrom<u64>, const MIN: u64, const MAX: u64>(text: &str) -> R
 }
 
 /// Like [`seconds`], for a time that is usually long. Warns if days or months were probably meant.
-pub fn long_time<T: TryFrom<u64>, const MIN: u64, const MAX: u64>(text: &str) -> Result<T, String> {
+pub fn long_seconds<T: TryFrom<u64>, const MIN: u64, const MAX: u64>(text: &str) -> Result<T, String> {
     let parsed = seconds::<T, MIN, MAX>(text)?;
     // Up to three years in months are suspicious, and so are bare numbers below an hour and ten years in days.
     let months = text.trim().strip_suffix('m').and_then(|number| number.trim_end().parse::<u32>().ok());
@@ -49,7 +49,7 @@ pub fn long_time<T: TryFrom<u64>, const MIN: u64, const MAX: u64>(text: &str) ->
 /// Parses the lifetime of a certificate, in seconds.
 pub fn certificate_ttl(text: &str) -> Result<u64, String> {
     const CENTURY_SECONDS: u64 = 100 * 366 * 86_400;
-    long_time::<u64, 1, CENTURY_SECONDS>(text)
+    long_seconds::<u64, 1, CENTURY_SECONDS>(text)
 }
 
 /// Parses a size, as the file of a node does.
@@ -88,7 +88,7 @@ mod tests {
         assert!(
             ["0", "8d", "5ms", "1.5s", "-1", ""].map(seconds::<u32, 1, 604_800>).iter().all(Result::is_err)
         );
-        assert_eq!(duration("999999d"), Ok(Duration::from_secs(TWO_CENTURIES_SECONDS)));
+        assert_eq!(duration("999999d"), Ok(Duration::from_secs(DURATION_SECONDS_MAX)));
         assert!(duration("99999999999999999d").is_err());
         assert_eq!(["7", "2kB", "2 KiB", "1G"].map(size), [Ok(7), Ok(2000), Ok(2048), Ok(1 << 30)]);
         assert!(["1,5G", "GB", "1X", "99999999999T"].map(size).iter().all(Result::is_err));

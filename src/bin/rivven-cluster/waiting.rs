@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use crate::output::Failure;
 
 /// Time after which a wait is reported.
-pub const NOTICE_AFTER: Duration = Duration::from_millis(1500);
+pub const NOTICE_DELAY: Duration = Duration::from_millis(1500);
 
 /// Whether the wait for a quorum was reported, and has not ended.
 static LACKS_QUORUM: AtomicBool = AtomicBool::new(false);
@@ -26,7 +26,7 @@ pub async fn with_wait_notice<T>(awaited: &str, work: impl Future<Output = T>) -
     tokio::select! {
         biased;
         result = &mut work => return result,
-        () = sleep_in_steps(NOTICE_AFTER) => eprintln!("waiting for {awaited}"),
+        () = sleep_in_steps(NOTICE_DELAY) => eprintln!("waiting for {awaited}"),
     }
     work.await
 }
@@ -36,7 +36,7 @@ pub fn watch_quorum(client: &Client, addresses: &[PeerName], timeout: Duration) 
     let client = client.with_timeout(Duration::MAX);
     let addresses = addresses.iter().map(PeerName::as_str).collect::<Vec<_>>().join(", ");
     // The notice must come before the timeout. The probe begins after a third of that time.
-    let notice_delay = NOTICE_AFTER.min(timeout / 4 * 3);
+    let notice_delay = NOTICE_DELAY.min(timeout / 4 * 3);
     let probe_delay = notice_delay / 3;
     tokio::spawn(async move {
         // Most commands have ended by then, and cost no further request.
@@ -64,7 +64,7 @@ pub fn watch_quorum(client: &Client, addresses: &[PeerName], timeout: Duration) 
 }
 
 /// Adds the next step to the error of a command that has found no quorum.
-pub fn with_advice(failure: Failure) -> Failure {
+pub fn with_quorum_advice(failure: Failure) -> Failure {
     if !LACKS_QUORUM.load(Ordering::Relaxed) {
         return failure;
     }
@@ -75,9 +75,9 @@ pub fn with_advice(failure: Failure) -> Failure {
 }
 
 /// Sleeps in steps, so that a prompt or a full pipe, which blocks the runtime, does not count as a wait for the cluster.
-async fn sleep_in_steps(time: Duration) {
+async fn sleep_in_steps(duration: Duration) {
     const STEPS: u32 = 10;
     for _ in 0..STEPS {
-        sleep(time / STEPS).await;
+        sleep(duration / STEPS).await;
     }
 }

@@ -36,7 +36,7 @@ use crate::kv::{EXIT_ABSENT, print_bytes, to_bytes};
 use crate::output::{Failure, print_json};
 use crate::signals::Signals;
 use crate::values::duration;
-use crate::waiting::{with_advice, with_wait_notice};
+use crate::waiting::{with_quorum_advice, with_wait_notice};
 
 /// Exit code if the lock was not free in time.
 const EXIT_NOT_FREE: u8 = 123;
@@ -224,7 +224,7 @@ fn leader_value(connection: &ConnectionOptions, value: Option<&OsString>) -> Res
 /// Converts an exit code, or prints the failure and returns [`EXIT_NOT_STARTED`].
 fn to_exit_code(result: Result<u8, Failure>) -> ExitCode {
     let code = result.unwrap_or_else(|failure| {
-        eprintln!("error: {}", with_advice(failure));
+        eprintln!("error: {}", with_quorum_advice(failure));
         EXIT_NOT_STARTED
     });
     ExitCode::from(code)

@@ -41,10 +41,10 @@ pub(super) struct Opaque {
 }
 
 impl LosslessRecord {
-    fn of(partition: u32, offset: u64, time: u64, record: &Record) -> LosslessRecord {
+    fn encode(partition: u32, offset: u64, unix_seconds: u64, record: &Record) -> LosslessRecord {
         let key = record.key.as_ref().map(|key| STANDARD.encode(key));
         let value = STANDARD.encode(&record.value);
-        LosslessRecord { partition: Some(partition), offset, time, key, value, opaque: None }
+        LosslessRecord { partition: Some(partition), offset, time: unix_seconds, key, value, opaque: None }
     }
 
     pub(super) fn record(&self) -> Result<Record, String> {
@@ -76,21 +76,30 @@ struct JsonRecord {
 }
 
 /// Prints the batches of a log from an offset on, in the lossless format. Returns false once the reader has closed the pipe.
-pub(super) fn print_losslessly(partition: u32, batches: &[Batch], from: Offset) -> Result<bool, Failure> {
+pub(super) fn print_losslessly(
+    partition: u32,
+    batches: &[Batch],
+    start_offset: Offset,
+) -> Result<bool, Failure> {
     let mut lines = Vec::new();
     for batch in batches {
         if let Some(OpaqueBatch { format, count, bytes, .. }) = OpaqueBatch::decode(&batch.records)? {
-            let time = if batch.time == WallSeconds::UNKNOWN { UNKNOWN_TIME } else { batch.time.unix() };
-            let line =
-                LosslessRecord::of(partition, batch.first.value(), time, &Record { key: None, value: bytes });
+            let unix_seconds =
+                if batch.time == WallSeconds::UNKNOWN { UNKNOWN_TIME } else { batch.time.unix() };
+            let line = LosslessRecord::encode(
+                partition,
+                batch.first.value(),
+                unix_seconds,
+                &Record { key: None, value: bytes },
+            );
             serde_json::to_writer(
                 &mut lines,
                 &LosslessRecord { opaque: Some(Opaque { format, count }), ..line },
             )?;
             lines.push(b'\n');
         } else {
-            for consumed in &Consumed::decode(core::slice::from_ref(batch), from)? {
-                add_line(&mut lines, partition, consumed, OutputFormat::Lossless)?;
+            for consumed in &Consumed::decode(core::slice::from_ref(batch), start_offset)? {
+                append_line(&mut lines, partition, consumed, OutputFormat::Lossless)?;
             }
         }
     }
@@ -99,7 +108,7 @@ pub(super) fn print_losslessly(partition: u32, batches: &[Batch], from: Offset) 
 }
 
 /// Appends the line of a record.
-pub(super) fn add_line(
+pub(super) fn append_line(
     lines: &mut Vec<u8>,
     partition: u32,
     consumed: &Consumed,
@@ -118,7 +127,7 @@ pub(super) fn add_line(
             serde_json::to_writer(&mut *lines, &JsonRecord { partition, offset, time, key, value })?;
         }
         OutputFormat::Lossless => {
-            serde_json::to_writer(&mut *lines, &LosslessRecord::of(partition, offset, time, record))?
+            serde_json::to_writer(&mut *lines, &LosslessRecord::encode(partition, offset, time, record))?
         }
     }
     lines.push(b'\n');

@@ -69,7 +69,7 @@ struct GroupSelector {
 }
 
 impl GroupSelector {
-    fn positions(&self, manager: &Arc<PartitionManager>) -> GroupPositions {
+    fn group_positions(&self, manager: &Arc<PartitionManager>) -> GroupPositions {
         GroupPositions::new(manager.clone(), &self.group, &self.topic)
     }
 
@@ -88,7 +88,7 @@ impl GroupSelector {
 
 /// One partition in the description of a group. The end and the lag are unknown without a leader.
 #[derive(Serialize)]
-pub(super) struct Row {
+pub(super) struct PartitionRow {
     pub(super) partition: u32,
     /// The committed offset, if there is one.
     position: Option<u64>,
@@ -117,14 +117,14 @@ pub async fn group(options: &GroupOptions) -> Result<(), Failure> {
                 .with_read_notice(reset(&manager, selector, *to, *partition))
                 .await
         }
-        Action::Delete(selector) => delete(&selector.positions(&manager), selector).await,
+        Action::Delete(selector) => delete(&selector.group_positions(&manager), selector).await,
     };
     client.close();
     result
 }
 
-fn list(groups: &[(String, String)], json: bool) -> Result<(), Failure> {
-    if json {
+fn list(groups: &[(String, String)], as_json: bool) -> Result<(), Failure> {
+    if as_json {
         print_json(&Vec::from_iter(
             groups.iter().map(|(group, topic)| json!({ "group": group, "topic": topic })),
         ))?;
@@ -142,10 +142,10 @@ pub(super) async fn fetch_members_and_rows(
     manager: &Arc<PartitionManager>,
     group: &str,
     topic: &str,
-) -> Result<(Vec<GroupMember>, Vec<Row>), Failure> {
-    let positions = GroupPositions::new(manager.clone(), group, topic);
-    let mut committed_positions = positions.committed().await?;
-    let members = positions.members().await?;
+) -> Result<(Vec<GroupMember>, Vec<PartitionRow>), Failure> {
+    let group_positions = GroupPositions::new(manager.clone(), group, topic);
+    let mut committed_positions = group_positions.committed().await?;
+    let members = group_positions.members().await?;
     if committed_positions.is_empty() && members.is_empty() {
         return Ok((members, Vec::new()));
     }
@@ -171,7 +171,7 @@ pub(super) async fn fetch_members_and_rows(
                 let next_offset = offsets.start.max(position.unwrap_or_default());
                 offsets.high_watermark.value().saturating_sub(next_offset.value())
             });
-            Row { partition, position: position.map(Offset::value), end, lag, owner }
+            PartitionRow { partition, position: position.map(Offset::value), end, lag, owner }
         });
     }
     let mut rows = row_tasks.join_all().await;
@@ -182,7 +182,7 @@ pub(super) async fn fetch_members_and_rows(
 async fn describe(
     manager: &Arc<PartitionManager>,
     selector: &GroupSelector,
-    json: bool,
+    as_json: bool,
 ) -> Result<(), Failure> {
     let (members, rows) = selector
         .needed_partitions(manager, None)
@@ -191,12 +191,12 @@ async fn describe(
     if rows.is_empty() {
         return Err(selector.unknown_group_failure());
     }
-    if json {
+    if as_json {
         print_json(&json!({ "members": members, "partitions": rows }))?;
         return Ok(());
     }
     println!("{:>9} {:>12} {:>12} {:>12}  owner", "partition", "position", "end", "lag");
-    for Row { partition, position, end, lag, owner } in rows {
+    for PartitionRow { partition, position, end, lag, owner } in rows {
         let format_cell = |number: Option<u64>| number.map_or("-".to_owned(), |number| number.to_string());
         println!(
             "{partition:>9} {:>12} {:>12} {:>12}  {}",
@@ -212,10 +212,10 @@ async fn describe(
 async fn reset(
     manager: &Arc<PartitionManager>,
     selector: &GroupSelector,
-    start: Start,
+    new_start: Start,
     only_partition: Option<u32>,
 ) -> Result<(), Failure> {
-    let positions = selector.positions(manager);
+    let group_positions = selector.group_positions(manager);
     let partition_count = manager.partitions(&selector.topic)?;
     let mut new_positions = Vec::new();
     let partition_numbers = match only_partition {
@@ -223,24 +223,24 @@ async fn reset(
         None => (0..partition_count).collect(),
     };
     for number in partition_numbers {
-        let position = start.position(manager, &selector.topic, number).await;
+        let position = new_start.position(manager, &selector.topic, number).await;
         new_positions.push(
             position.map_err(|error| Failure(format!("partition {number}: {error}; nothing was changed")))?,
         );
     }
-    positions.store(&new_positions).await?;
+    group_positions.store(&new_positions).await?;
     for position in new_positions {
         println!("partition {} continues at offset {}", position.partition().number, position.offset());
     }
     Ok(())
 }
 
-async fn delete(positions: &GroupPositions, selector: &GroupSelector) -> Result<(), Failure> {
-    if let Some(member) = positions.members().await?.first() {
+async fn delete(group_positions: &GroupPositions, selector: &GroupSelector) -> Result<(), Failure> {
+    if let Some(member) = group_positions.members().await?.first() {
         return Err(Failure(format!("the group has members, such as {:?}: stop them first", member.name)));
     }
-    let has_existed = positions.delete().await?;
-    if !has_existed {
+    let was_found = group_positions.delete().await?;
+    if !was_found {
         return Err(selector.unknown_group_failure());
     }
     println!("deleted group {:?} of topic {:?}", selector.group, selector.topic);

@@ -14,15 +14,15 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use super::format::{LosslessRecord, Opaque};
-use super::stall::{NOTICE_AFTER, NeededPartitions};
+use super::stall::{NOTICE_DELAY, NeededPartitions};
 use crate::connection::ConnectionOptions;
 use crate::output::Failure;
 use crate::plural::{counted, counted_are};
 
 /// Maximum number of lines that are sent but not acknowledged.
-const IN_FLIGHT_MAX: usize = 10_000;
+const LINES_IN_FLIGHT_MAX: usize = 10_000;
 /// Longest time for which a producer retries a batch that may have been written.
-const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+const PRODUCER_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// Acknowledgement after which a line counts as written.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -92,7 +92,7 @@ fn parse_separator(text: &str) -> Result<String, String> {
 }
 
 impl ProduceOptions {
-    fn settings(&self) -> ProducerSettings {
+    fn producer_settings(&self) -> ProducerSettings {
         let acks = match self.acks {
             AckLevel::None => Acks::None,
             AckLevel::Leader => Acks::Leader,
@@ -101,7 +101,7 @@ impl ProduceOptions {
         let base_settings = ProducerSettings { acks, ..ProducerSettings::default() };
         match self.timeout_s.map(Duration::from_secs).or(self.connection.timeout) {
             Some(total_timeout) => {
-                let timeout = total_timeout.min(TIMEOUT_MAX);
+                let timeout = total_timeout.min(PRODUCER_TIMEOUT_MAX);
                 // `patience` is the additional time for a record that is certainly not written yet.
                 ProducerSettings { timeout, patience: total_timeout - timeout, ..base_settings }
             }
@@ -152,9 +152,9 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
         manager.partition_for(&options.topic, RouteBy::Partition(partition))?;
     }
     let partition_count = manager.partitions(&options.topic)?;
-    let producer = Arc::new(Producer::new(manager.clone(), &options.topic, options.settings()));
+    let producer = Arc::new(Producer::new(manager.clone(), &options.topic, options.producer_settings()));
     let needed_partitions = options.needed_partitions(&manager);
-    let mut lines = Lines { input: BufReader::new(tokio::io::stdin()), line: Vec::new() };
+    let mut lines = LineReader { input: BufReader::new(tokio::io::stdin()), line: Vec::new() };
     let mut sends: JoinSet<(u64, Result<Written, ProduceFailure>)> = JoinSet::new();
     let mut tally = Tally::default();
     let mut line_number = 0_u64;
@@ -171,10 +171,10 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
                 let (line_number, result) = joined?;
                 tally.record(line_number, result.map_err(|failure| failure.to_string()));
                 if notice_at.is_some() {
-                    notice_at = Some(Instant::now() + NOTICE_AFTER);
+                    notice_at = Some(Instant::now() + NOTICE_DELAY);
                 }
             }
-            line = lines.next(), if input_result.is_none() && sends.len() < IN_FLIGHT_MAX => {
+            line = lines.next(), if input_result.is_none() && sends.len() < LINES_IN_FLIGHT_MAX => {
                 let line = match line {
                     Ok(Some(line)) => line,
                     Ok(None) => {
@@ -188,13 +188,13 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
                 };
                 line_number += 1;
                 match options.parse_line(&line, partition_count) {
-                    Err(problem) => tally.record(line_number, Err(problem)),
+                    Err(reason) => tally.record(line_number, Err(reason)),
                     Ok(parsed_line) => {
                         if parsed_line.record.key.is_some() {
                             has_seen_key = true;
                         }
                         if sends.is_empty() {
-                            notice_at = Some(Instant::now() + NOTICE_AFTER);
+                            notice_at = Some(Instant::now() + NOTICE_DELAY);
                         }
                         let producer = producer.clone();
                         sends.spawn(async move { (line_number, send(&producer, parsed_line).await) });
@@ -203,7 +203,7 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
             }
             () = sleep_until(notice_at.unwrap_or_else(Instant::now)), if notice_at.is_some() && !sends.is_empty() => {
                 notice_at = None;
-                eprintln!("waiting for {}", needed_partitions.awaited_by_write());
+                eprintln!("waiting for {}", needed_partitions.describe_write_stall());
             }
             else => break,
         }
@@ -211,12 +211,12 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
     if !has_seen_key && line_number > 0 {
         options.warn_of_unused_separator();
     }
-    tally.print();
+    tally.print_summary();
     client.close();
     if let Some(Err(error)) = input_result {
         return Err(Failure(format!("cannot read the input after line {line_number}: {error}")));
     }
-    tally.check(line_number)
+    tally.ensure_all_written(line_number)
 }
 
 async fn send(producer: &Producer, line: ParsedLine) -> Result<Written, ProduceFailure> {
@@ -239,7 +239,7 @@ struct Tally {
 }
 
 impl Tally {
-    fn print(&self) {
+    fn print_summary(&self) {
         println!(
             "{} written, to {}",
             counted_are(self.written_count, "record"),
@@ -248,7 +248,7 @@ impl Tally {
     }
 
     /// Fails if any line has failed. `line_count` is the number of lines in the input.
-    fn check(&self, line_count: u64) -> Result<(), Failure> {
+    fn ensure_all_written(&self, line_count: u64) -> Result<(), Failure> {
         match self.failed_count {
             0 => Ok(()),
             failed_count => Err(Failure(format!(
@@ -264,22 +264,22 @@ impl Tally {
                 self.written_count += 1;
                 self.used_partitions.insert(written.partition.number);
             }
-            Err(problem) => {
+            Err(reason) => {
                 self.failed_count += 1;
-                eprintln!("line {line_number}: {problem}");
+                eprintln!("line {line_number}: {reason}");
             }
         }
     }
 }
 
 /// Reads lines of any bytes.
-struct Lines<R> {
+struct LineReader<R> {
     input: R,
     /// Bytes of the next line that were read so far. A cancelled read continues from here.
     line: Vec<u8>,
 }
 
-impl<R: AsyncBufRead + Unpin> Lines<R> {
+impl<R: AsyncBufRead + Unpin> LineReader<R> {
     /// Returns the next line, without the newline at its end.
     async fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
         self.input.read_until(b'\n', &mut self.line).await?;
@@ -310,7 +310,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_line_is_its_bytes_without_the_newline() {
-        let mut lines = Lines { input: &b"one\ncaf\xe9\nthree\r\n\nlast"[..], line: Vec::new() };
+        let mut lines = LineReader { input: &b"one\ncaf\xe9\nthree\r\n\nlast"[..], line: Vec::new() };
         let mut all = Vec::new();
         while let Some(line) = lines.next().await.unwrap() {
             all.push(line);

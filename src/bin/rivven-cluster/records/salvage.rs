@@ -14,7 +14,7 @@ use crate::output::Failure;
 use crate::plural::counted_are;
 
 /// Approximate number of bytes of records per read.
-const READ_BYTES: usize = 1024 * 1024;
+const BYTES_PER_READ: usize = 1024 * 1024;
 
 /// Extract the intact records from a damaged data directory.
 ///
@@ -38,7 +38,7 @@ pub struct SalvageOptions {
     out: Option<PathBuf>,
 }
 
-type Store = Salvage<ReadOnly<SystemFolder>>;
+type SalvagedStore = Salvage<ReadOnly<SystemFolder>>;
 
 pub fn salvage(options: &SalvageOptions) -> Result<(), Failure> {
     let (path, owner) = options.data_dir.path_and_owner()?;
@@ -47,13 +47,13 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), Failure> {
         topic_name_of.strip_prefix("damaged.")?.split('.').next()?.parse::<u64>().ok()
     };
     let latest_quarantine = folder.list()?.iter().filter_map(quarantine_number).max();
-    let prefix = match (options.damaged, latest_quarantine) {
+    let file_prefix = match (options.damaged, latest_quarantine) {
         (Some(number), _) => format!("damaged.{number}."),
         (None, Some(number)) if number > 0 && !options.present => format!("damaged.{number}."),
         // The live files have no prefix.
         (None, _) => String::new(),
     };
-    let mut store = Salvage::read(folder, &owner, &prefix)?;
+    let mut store = Salvage::read(folder, &owner, &file_prefix)?;
     let metadata = read_metadata(&mut store).unwrap_or_else(|failure| {
         eprintln!("showing topic IDs instead of names: {failure}");
         Metadata::default()
@@ -66,34 +66,34 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), Failure> {
         let mut topic_logs = logs.iter().filter(|(id, _)| topic_name_of(*id) == *topic).peekable();
         if topic_logs.peek().is_none() {
             return Err(Failure(format!(
-                "{prefix}log-* has no topic {topic:?}: omit --topic to list the topics"
+                "{file_prefix}log-* has no topic {topic:?}: omit --topic to list the topics"
             )));
         }
         return topic_logs.try_for_each(|(id, log)| {
-            eprintln!("{topic}/{}: {}", id.number, describe(log));
+            eprintln!("{topic}/{}: {}", id.number, describe_log(log));
             print_records(&mut store, id, log)
         });
     }
-    println!("{prefix}log-*: lost writes: {}", store.lost_writes());
+    println!("{file_prefix}log-*: lost writes: {}", store.lost_writes());
     for (id, log) in logs.iter() {
-        println!("{}/{}: {}", topic_name_of(id), id.number, describe(log));
+        println!("{}/{}: {}", topic_name_of(id), id.number, describe_log(log));
     }
-    if let Some(out) = &options.out {
-        let contents = write_file(&mut store, &owner, out)?;
+    if let Some(backup_path) = &options.out {
+        let backup_summary = write_file(&mut store, &owner, backup_path)?;
         println!(
             "saved the state up to index {}, and {} bytes of records",
-            contents.last, contents.record_bytes
+            backup_summary.last, backup_summary.record_bytes
         );
     }
     Ok(())
 }
 
-fn read_metadata(store: &mut Store) -> Result<Metadata, Failure> {
+fn read_metadata(store: &mut SalvagedStore) -> Result<Metadata, Failure> {
     Ok(store.recover()?.metadata()?)
 }
 
 /// Says how many records of a log are left, and which ones are known to be missing.
-fn describe(log: &Log<()>) -> String {
+fn describe_log(log: &Log<()>) -> String {
     let log_end = log.end().max(log.high_watermark());
     let mut next_offset = log.start();
     let mut intact_count = 0;
@@ -111,14 +111,15 @@ fn describe(log: &Log<()>) -> String {
     format!("{} left{gaps}", counted_are(intact_count, "record"))
 }
 
-fn print_records(store: &mut Store, partition: PartitionId, log: &Log<()>) -> Result<(), Failure> {
-    let mut from = log.start();
+fn print_records(store: &mut SalvagedStore, partition: PartitionId, log: &Log<()>) -> Result<(), Failure> {
+    let mut next_offset = log.start();
     loop {
-        let batches = store.read(&Read { partition, from, until: log.end(), bytes: READ_BYTES })?;
+        let batches =
+            store.read(&Read { partition, from: next_offset, until: log.end(), bytes: BYTES_PER_READ })?;
         let Some(last_batch) = batches.last() else { return Ok(()) };
-        if !print_losslessly(partition.number, &batches, from)? {
+        if !print_losslessly(partition.number, &batches, next_offset)? {
             return Ok(());
         }
-        from = last_batch.end();
+        next_offset = last_batch.end();
     }
 }

@@ -12,21 +12,21 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 /// Time after which a command says what it waits for.
-pub const NOTICE_AFTER: Duration = Duration::from_millis(1250);
+pub const NOTICE_DELAY: Duration = Duration::from_millis(1250);
 /// Time after which a command that reads checks that the leaders answer. Most commands have ended by then.
-const PROBE_AFTER: Duration = Duration::from_millis(250);
+const PROBE_DELAY: Duration = Duration::from_millis(250);
 
 /// Runs `work`, and says once what it waits for if it is slow.
-pub async fn with_notice<T>(work: impl Future<Output = T>, awaited: impl FnOnce() -> String) -> T {
+pub async fn with_stall_notice<T>(work: impl Future<Output = T>, awaited: impl FnOnce() -> String) -> T {
     let notice = async {
-        sleep(NOTICE_AFTER).await;
+        sleep(NOTICE_DELAY).await;
         awaited()
     };
-    race_with_notice(work, notice).await
+    run_with_notice(work, notice).await
 }
 
 /// Runs `work`, and prints the notice if that completes first.
-async fn race_with_notice<T>(work: impl Future<Output = T>, notice: impl Future<Output = String>) -> T {
+async fn run_with_notice<T>(work: impl Future<Output = T>, notice: impl Future<Output = String>) -> T {
     let report = async {
         let awaited = notice.await;
         eprintln!("waiting for {awaited}");
@@ -57,7 +57,7 @@ struct ProbeCandidate {
 
 impl NeededPartitions<'_> {
     /// Returns what a slow write waits for.
-    pub fn awaited_by_write(&self) -> String {
+    pub fn describe_write_stall(&self) -> String {
         let topic = self.topic;
         self.describe_missing_leader().or_else(|| self.describe_missing_replicas()).unwrap_or_else(|| {
             format!(
@@ -71,16 +71,16 @@ impl NeededPartitions<'_> {
     /// The duration of a read shows nothing, because it also waits for new records and for the reader of the output.
     pub async fn with_read_notice<T>(&self, read: impl Future<Output = T>) -> T {
         let notice = async {
-            sleep(PROBE_AFTER).await;
+            sleep(PROBE_DELAY).await;
             let mut silent_leader_notice = self.describe_silent_leader().await;
             loop {
                 match self.describe_missing_leader().or(silent_leader_notice.take()) {
                     Some(awaited) => return awaited,
-                    None => sleep(NOTICE_AFTER).await,
+                    None => sleep(NOTICE_DELAY).await,
                 }
             }
         };
-        race_with_notice(read, notice).await
+        run_with_notice(read, notice).await
     }
 
     fn describe_missing_leader(&self) -> Option<String> {
@@ -124,7 +124,7 @@ impl NeededPartitions<'_> {
         for (leader, ProbeCandidate { number, .. }) in candidates_by_leader {
             let mut consumer = Consumer::new(self.manager.clone(), self.topic, number, StartAt::Earliest);
             probes.spawn(async move {
-                let is_silent = timeout(NOTICE_AFTER, consumer.offsets()).await.is_err();
+                let is_silent = timeout(NOTICE_DELAY, consumer.offsets()).await.is_err();
                 is_silent.then_some((number, leader))
             });
         }

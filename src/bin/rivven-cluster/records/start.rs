@@ -35,29 +35,29 @@ impl Start {
         }
         // Without its unit, an age is a mistyped offset.
         match crate::values::duration(text) {
-            Ok(age) if text.ends_with(char::is_alphabetic) => Ok(Start::ago(age)),
+            Ok(age) if text.ends_with(char::is_alphabetic) => Ok(Start::from_age(age)),
             Ok(_) | Err(_) => Err(format!(
                 "{text:?} is not a position: use `earliest`, `latest`, an offset, a time such as `2026-05-01T12:00:00Z`, or an age such as `15min`"
             )),
         }
     }
 
-    fn ago(age: Duration) -> Start {
+    fn from_age(age: Duration) -> Start {
         Start::Time(SystemTime::now().checked_sub(age).unwrap_or(SystemTime::UNIX_EPOCH))
     }
 
     /// Finds the position in a partition, in the form that can be stored.
     pub(super) async fn position(
         self,
-        partitions: &Arc<PartitionManager>,
+        manager: &Arc<PartitionManager>,
         topic: &str,
         partition_number: u32,
     ) -> Result<RecordPosition, ConsumeFailure> {
         let start_at = self
-            .resolve(&mut Consumer::new(partitions.clone(), topic, partition_number, StartAt::Earliest))
+            .resolve(&mut Consumer::new(manager.clone(), topic, partition_number, StartAt::Earliest))
             .await?;
         // Finding a position involves no group, so the name of the group is empty.
-        GroupPositions::new(partitions.clone(), "", topic).find(partition_number, start_at).await
+        GroupPositions::new(manager.clone(), "", topic).find(partition_number, start_at).await
     }
 
     /// Finds the position in the partition of a consumer, which does not move.

@@ -57,12 +57,13 @@ pub async fn elect(options: &Options) -> Result<(), Failure> {
 
 /// Chooses the new leaders, and prints them with what may be lost.
 fn plan_elections(metadata: &Metadata, options: &Options) -> Result<Vec<PlannedElection>, Failure> {
-    let name = &options.name;
-    let (topic_id, topic_record) =
-        metadata.topic_named(name).ok_or_else(|| Failure(format!("topic {name:?} does not exist")))?;
+    let topic_name = &options.name;
+    let (topic_id, topic) = metadata
+        .topic_named(topic_name)
+        .ok_or_else(|| Failure(format!("topic {topic_name:?} does not exist")))?;
     let requested_leader = options.node.map(to_node_id).transpose()?;
     let mut elections = Vec::new();
-    for (number, partition) in (0..).zip(&topic_record.partitions) {
+    for (number, partition) in (0..).zip(&topic.partitions) {
         let is_named = options.partitions.contains(&number);
         if is_named && let Some(leader) = partition.leader {
             println!("partition {number}: node {leader} leads it, so no election is needed");
@@ -106,8 +107,9 @@ fn choose_leader(
     partition: &Partition,
     requested_leader: Option<NodeId>,
 ) -> Option<NodeId> {
-    let is_active =
-        |node: &NodeId| metadata.node(*node).is_some_and(|record| record.state == NodeState::Active);
+    let is_active = |node: &NodeId| {
+        metadata.node(*node).is_some_and(|node_record| node_record.state == NodeState::Active)
+    };
     let adding_replicas: Vec<NodeId> = partition.adding().collect();
     // A formerly eligible (`doubted`) replica comes first, and one that is still being added comes last.
     let active_replicas = partition.replicas.iter().copied().filter(is_active);
@@ -126,9 +128,9 @@ async fn propose_elections(client: &Client, elections: &[PlannedElection]) -> Re
             Ok(Outcome::Changed | Outcome::Same) => {
                 println!("partition {}: node {leader} leads", partition.number);
             }
-            Err(Refusal::IsEligible(eligible_node)) => {
+            Err(Refusal::IsEligible(current_leader)) => {
                 println!(
-                    "partition {}: node {eligible_node} leads, and no record was lost",
+                    "partition {}: node {current_leader} leads, and no record was lost",
                     partition.number
                 );
             }

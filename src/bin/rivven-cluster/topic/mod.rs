@@ -18,7 +18,7 @@ use crate::confirm::Confirmation;
 use crate::connection::ConnectionOptions;
 use crate::output::Failure;
 use crate::plural::counted;
-use crate::records::stall::with_notice;
+use crate::records::stall::with_stall_notice;
 
 /// Create, configure, list, describe, extend, trim and delete topics.
 #[derive(clap::Args)]
@@ -137,7 +137,7 @@ struct RetentionOptions {
     #[arg(long, visible_alias = "retention-bytes", value_parser = crate::values::size)]
     keep_bytes: Option<u64>,
     /// Retention by age, in seconds or such as `12h` or `7d`. Records stay for 90 seconds beyond it.
-    #[arg(long, visible_alias = "retention-seconds", value_parser = crate::values::long_time::<u32, 0, 0xffff_ffff>)]
+    #[arg(long, visible_alias = "retention-seconds", value_parser = crate::values::long_seconds::<u32, 0, 0xffff_ffff>)]
     keep_seconds: Option<u32>,
 }
 
@@ -147,7 +147,7 @@ impl RetentionOptions {
         Retention { bytes: self.keep_bytes.or(base.bytes), seconds: self.keep_seconds.or(base.seconds) }
     }
 
-    fn is_given(&self) -> bool {
+    fn has_any_limit(&self) -> bool {
         self.keep_bytes.is_some() || self.keep_seconds.is_some()
     }
 
@@ -181,7 +181,8 @@ async fn create(
         Err(PartitionError::Assign(AssignError::TooFewNodes { replicas, nodes })) => {
             let awaited =
                 || format!("{}, one for each replica; available: {nodes}", counted(replicas, "active node"));
-            let _ = with_notice(timeout(wait_limit, manager.wait_for_nodes(replicas.into())), awaited).await;
+            let _ = with_stall_notice(timeout(wait_limit, manager.wait_for_nodes(replicas.into())), awaited)
+                .await;
             manager.create_topic(new_topic).await?
         }
         result => result?,
@@ -197,11 +198,11 @@ async fn delete(
     confirmation: &Confirmation,
 ) -> Result<(), Failure> {
     if confirmation.will_ask() {
-        let all_offsets = offsets::fetch_offsets(manager.clone(), name.to_owned()).await?;
+        let offsets_by_partition = offsets::fetch_offsets(manager.clone(), name.to_owned()).await?;
         // A partition that has not answered has no offsets.
         let record_count: u64 =
-            all_offsets.iter().flatten().map(offsets::PartitionOffsets::record_count).sum();
-        let records = match all_offsets.iter().filter(|offsets| offsets.is_none()).count() {
+            offsets_by_partition.iter().flatten().map(offsets::PartitionOffsets::record_count).sum();
+        let records = match offsets_by_partition.iter().filter(|offsets| offsets.is_none()).count() {
             0 => counted(record_count, "record"),
             unanswered_count => format!(
                 "at least {} (no answer from {})",
@@ -209,7 +210,7 @@ async fn delete(
                 counted(unanswered_count, "partition")
             ),
         };
-        let partitions = counted(all_offsets.len(), "partition");
+        let partitions = counted(offsets_by_partition.len(), "partition");
         confirmation
             .ask(&format!("This permanently deletes topic {name}, with {partitions} and {records}."))?;
     }
@@ -258,32 +259,32 @@ async fn configure(
 
 pub async fn topic(options: &Options) -> Result<(), Failure> {
     match &options.action {
-        Action::Create { connection, name, partitions, replicas, min_in_sync, unclean, keep } => {
-            keep.warn_of_mistakes();
+        Action::Create { connection, name, partitions, replicas, min_in_sync, unclean, keep: retention } => {
+            retention.warn_of_mistakes();
             let (client, manager) = connection.open_partition_manager().await?;
             let recovery = if *unclean { Recovery::Unclean } else { Recovery::Manual };
             let new_topic = NewTopic {
                 replicas: *replicas,
                 min_in_sync: *min_in_sync,
                 recovery,
-                retention: keep.applied_to(Retention::default()),
+                retention: retention.applied_to(Retention::default()),
                 ..NewTopic::new(name, *partitions)
             };
             create(&manager, new_topic, connection.timeout.unwrap_or(NODE_STARTUP_TIMEOUT)).await?;
             client.close();
         }
-        Action::Configure { connection, name, replicas, min_in_sync, keep, keep_all } => {
-            keep.warn_of_mistakes();
+        Action::Configure { connection, name, replicas, min_in_sync, keep: retention, keep_all } => {
+            retention.warn_of_mistakes();
             let (client, manager) = connection.open_partition_manager().await?;
             let old_spec = current_spec(&manager, name)?;
             let base_retention = if *keep_all { Retention::default() } else { old_spec.retention };
             let new_spec = TopicSpec {
                 replicas: replicas.unwrap_or(old_spec.replicas),
                 min_in_sync: min_in_sync.unwrap_or(old_spec.min_in_sync),
-                retention: keep.applied_to(base_retention),
+                retention: retention.applied_to(base_retention),
                 ..old_spec.clone()
             };
-            if replicas.is_some() || min_in_sync.is_some() || keep.is_given() || *keep_all {
+            if replicas.is_some() || min_in_sync.is_some() || retention.has_any_limit() || *keep_all {
                 configure(&manager, &old_spec, &new_spec).await?;
             } else {
                 println!(

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// Maximum time to wait for the offsets of a partition.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const OFFSETS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Offsets of a partition.
 #[derive(Clone, Serialize)]
@@ -34,13 +34,13 @@ impl PartitionOffsets {
 /// Returns the offsets of each partition whose leader answers. It asks all leaders in parallel.
 pub(super) async fn fetch_offsets(
     manager: Arc<PartitionManager>,
-    name: String,
+    topic_name: String,
 ) -> Result<Vec<Option<PartitionOffsets>>, PartitionError> {
-    let partition_count = manager.partitions(&name)?;
+    let partition_count = manager.partitions(&topic_name)?;
     let mut requests = JoinSet::new();
     for partition_number in 0..partition_count {
-        let mut consumer = Consumer::new(manager.clone(), &name, partition_number, StartAt::Earliest);
-        requests.spawn(async move { (partition_number, timeout(TIMEOUT, consumer.offsets()).await) });
+        let mut consumer = Consumer::new(manager.clone(), &topic_name, partition_number, StartAt::Earliest);
+        requests.spawn(async move { (partition_number, timeout(OFFSETS_TIMEOUT, consumer.offsets()).await) });
     }
     let mut offsets_by_partition = vec![None; to_usize(partition_count)];
     for (partition_number, response) in requests.join_all().await {

@@ -14,7 +14,7 @@ use crate::plural::counted;
 
 /// Output of `describe --json`.
 #[derive(Serialize)]
-struct Description<'a> {
+struct TopicDescription<'a> {
     id: TopicId,
     fenced: Vec<NodeId>,
     #[serde(flatten)]
@@ -23,9 +23,9 @@ struct Description<'a> {
     offsets: Vec<Option<PartitionOffsets>>,
 }
 
-pub(super) fn list(metadata: &Metadata, json: bool) -> Result<(), Failure> {
-    if json {
-        let topics: Vec<Description> =
+pub(super) fn list(metadata: &Metadata, as_json: bool) -> Result<(), Failure> {
+    if as_json {
+        let topics: Vec<TopicDescription> =
             metadata.topics().map(|(id, topic)| description_of(metadata, id, topic, &[])).collect();
         print_json(&topics)?;
         return Ok(());
@@ -57,16 +57,16 @@ fn description_of<'a>(
     id: TopicId,
     topic: &'a Topic,
     offsets: &[Option<PartitionOffsets>],
-) -> Description<'a> {
-    let fenced = metadata.nodes().filter(|(_, record)| record.state == NodeState::Fenced);
-    Description { id, fenced: fenced.map(|(node, _)| node).collect(), topic, offsets: offsets.to_vec() }
+) -> TopicDescription<'a> {
+    let fenced = metadata.nodes().filter(|(_, node_record)| node_record.state == NodeState::Fenced);
+    TopicDescription { id, fenced: fenced.map(|(node, _)| node).collect(), topic, offsets: offsets.to_vec() }
 }
 
 /// Describes one topic, or all.
 pub(super) async fn describe(
     manager: &Arc<PartitionManager>,
     name: Option<&str>,
-    json: bool,
+    as_json: bool,
 ) -> Result<(), Failure> {
     let names: Vec<String> = match name {
         Some(name) => vec![name.to_owned()],
@@ -85,11 +85,11 @@ pub(super) async fn describe(
             let (id, topic) = metadata.topic_named(name)?;
             Some(description_of(metadata, id, topic, offsets))
         });
-        let descriptions: Vec<Description> = descriptions.collect();
+        let descriptions: Vec<TopicDescription> = descriptions.collect();
         match (name, &descriptions[..]) {
             (Some(name), []) => Err(Failure(format!("topic {name:?} does not exist"))),
-            (Some(_), [only]) if json => print_json(only),
-            _ if json => print_json(&descriptions),
+            (Some(_), [only]) if as_json => print_json(only),
+            _ if as_json => print_json(&descriptions),
             _ => {
                 for (index, description) in descriptions.iter().enumerate() {
                     if index > 0 {
@@ -103,8 +103,8 @@ pub(super) async fn describe(
     })
 }
 
-fn print_description(metadata: &Metadata, description: &Description) {
-    let Description { id, topic, offsets, .. } = description;
+fn print_description(metadata: &Metadata, description: &TopicDescription) {
+    let TopicDescription { id, topic, offsets, .. } = description;
     let spec = &topic.spec;
     println!(
         "topic {}, id {id}: {} of {}, of which {} must be in sync",
@@ -114,12 +114,14 @@ fn print_description(metadata: &Metadata, description: &Description) {
         spec.min_in_sync
     );
     println!("kept: {}", spec.retention);
-    for (node, record) in metadata.nodes().filter(|(_, record)| record.state != NodeState::Active) {
-        let state = match record.state {
-            NodeState::Fenced => format!("fenced: {}", record.reason),
+    for (node, node_record) in
+        metadata.nodes().filter(|(_, node_record)| node_record.state != NodeState::Active)
+    {
+        let state = match node_record.state {
+            NodeState::Fenced => format!("fenced: {}", node_record.reason),
             NodeState::ShuttingDown | NodeState::Active => "shutting down".to_owned(),
         };
-        println!("node {node} at {} is {state}", record.address);
+        println!("node {node} at {} is {state}", node_record.address);
     }
     println!(
         "{:>9}  {:>6}  {:<16} {:<16} {:>5} {:>10} {:>10} {:>8}  leadership",
@@ -140,25 +142,25 @@ fn print_description(metadata: &Metadata, description: &Description) {
             offset_cell(|offsets| offsets.high_watermark.value()),
             offset_cell(|offsets| offsets.lag.values().max().copied().unwrap_or_default()),
             partition.why,
-            exceptions(partition)
+            format_remarks(partition)
         );
     }
 }
 
 /// Describes the exceptional state of a partition, if there is any.
-fn exceptions(partition: &Partition) -> String {
-    let mut exceptions = String::new();
+fn format_remarks(partition: &Partition) -> String {
+    let mut remarks = String::new();
     if let Some(reassignment) = &partition.reassignment {
-        exceptions += &format!("; moves to {}", format_ids(&reassignment.target));
+        remarks += &format!("; moves to {}", format_ids(&reassignment.target));
     }
     if !partition.eligible.is_empty() {
-        exceptions += &format!("; eligible: {}", format_ids(&partition.eligible));
+        remarks += &format!("; eligible: {}", format_ids(&partition.eligible));
     }
     if !partition.doubted.is_empty() {
-        exceptions += &format!("; may lack acknowledged records: {}", format_ids(&partition.doubted));
+        remarks += &format!("; may lack acknowledged records: {}", format_ids(&partition.doubted));
     }
     if partition.is_recovering {
-        exceptions += "; may have lost acknowledged records";
+        remarks += "; may have lost acknowledged records";
     }
-    exceptions
+    remarks
 }

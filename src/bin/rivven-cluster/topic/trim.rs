@@ -9,34 +9,34 @@ use rivven_cluster::proto::partition::replicas::io::PartitionRequestError;
 
 use crate::connection::ConnectionOptions;
 use crate::output::Failure;
-use crate::records::stall::{NeededPartitions, with_notice};
+use crate::records::stall::{NeededPartitions, with_stall_notice};
 
 /// The search for the end of damage steps by the number of damaged records so far, divided by this.
-const STEP_DIVISOR: u64 = 16;
+const STEP_GROWTH_DIVISOR: u64 = 16;
 
 pub async fn trim(
     connection: &ConnectionOptions,
-    name: &str,
+    topic_name: &str,
     partition: u32,
     trim_offset: u64,
 ) -> Result<(), Failure> {
     let (client, manager) = connection.open_partition_manager().await?;
-    let partition_count = manager.partitions(name)?;
+    let partition_count = manager.partitions(topic_name)?;
     if partition >= partition_count {
         return Err(Failure(format!(
-            "topic {name} has no partition {partition}, only 0 to {}",
+            "topic {topic_name} has no partition {partition}, only 0 to {}",
             partition_count - 1
         )));
     }
     let manager = Arc::new(manager);
     let needed_partitions =
-        NeededPartitions { manager: &manager, topic: name, only_partition: Some(partition) };
-    let mut consumer = Consumer::new(manager.clone(), name, partition, StartAt::Earliest);
+        NeededPartitions { manager: &manager, topic: topic_name, only_partition: Some(partition) };
+    let mut consumer = Consumer::new(manager.clone(), topic_name, partition, StartAt::Earliest);
     let deletion = consumer.delete_before(Offset::new(trim_offset));
-    let new_start = match with_notice(deletion, || needed_partitions.awaited_by_write()).await {
+    let new_start = match with_stall_notice(deletion, || needed_partitions.describe_write_stall()).await {
         Err(ConsumeFailure::Refused(PartitionRequestError::Malformed(_))) => {
             let intact_offset = first_offset_after_damage(&mut consumer, trim_offset).await?;
-            let caution = if intact_offset.saturating_sub(trim_offset) > STEP_DIVISOR {
+            let caution = if intact_offset.saturating_sub(trim_offset) > STEP_GROWTH_DIVISOR {
                 "; a few intact batches may lie before it, and the leader's log names the end of each damaged one"
             } else {
                 ""
@@ -52,7 +52,7 @@ pub async fn trim(
         }
         result => result?,
     };
-    println!("partition {partition} of topic {name} starts at offset {new_start}");
+    println!("partition {partition} of topic {topic_name} starts at offset {new_start}");
     client.close();
     Ok(())
 }
@@ -65,7 +65,7 @@ async fn first_offset_after_damage(consumer: &mut Consumer, damaged_offset: u64)
     let mut high = end;
     while low + 1 < high {
         // Small steps pass only a few intact records between two damaged ranges.
-        let step = 1 + (low - damaged_offset) / STEP_DIVISOR;
+        let step = 1 + (low - damaged_offset) / STEP_GROWTH_DIVISOR;
         let probe_offset = (low + step).min(low.midpoint(high));
         consumer.seek(StartAt::Offset(Offset::new(probe_offset)));
         match consumer.next_batches(Duration::ZERO).await {

@@ -14,11 +14,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::options::{ConsumeOptions, OnDeletion, OnDivergence};
 use super::printing::{Printer, PrinterState};
-use super::retries::{FailureCause, Retries};
+use super::retries::{FailureCause, RetryPolicy};
 use crate::output::Failure;
 use crate::plural::counted_are;
 use crate::records::group::fetch_members_and_rows;
-use crate::records::stall::NOTICE_AFTER;
+use crate::records::stall::NOTICE_DELAY;
 use crate::records::start::Start;
 use crate::signals::Signals;
 
@@ -33,7 +33,7 @@ pub async fn consume(
     options: &ConsumeOptions,
     group: &str,
     manager: Arc<PartitionManager>,
-    retries: Retries,
+    retry_policy: RetryPolicy,
 ) -> Result<(), Failure> {
     let begins_at_end = match options.start() {
         Start::At(StartAt::Earliest) => false,
@@ -70,7 +70,7 @@ pub async fn consume(
         consumer,
         printer,
         stop_signals,
-        retries,
+        retry_policy,
         takeover_deadline,
         has_reported_wait: false,
     };
@@ -89,7 +89,7 @@ struct Member<'a> {
     consumer: GroupConsumer,
     printer: Printer,
     stop_signals: Signals,
-    retries: Retries,
+    retry_policy: RetryPolicy,
     /// End of the wait for the partitions of other members. If one of them crashed before this member joined, its lease
     /// has expired by then, unless `--timeout` is shorter.
     takeover_deadline: Instant,
@@ -114,7 +114,7 @@ impl Member<'_> {
             let flow = match self.next_event(last_printed_at).await? {
                 Event::StopSignal => return Ok(()),
                 Event::Records(batch) => {
-                    self.retries.record_success();
+                    self.retry_policy.record_success();
                     let flow = self.print_batch(batch).await?;
                     last_printed_at = Instant::now();
                     flow
@@ -122,9 +122,9 @@ impl Member<'_> {
                 Event::EndOfPartitions => self.wait_for_takeover().await?,
                 Event::ReadFailed(failure)
                     if let Some(denial) = failure.denial()
-                        && self.retries.should_retry(denial) =>
+                        && self.retry_policy.should_retry(denial) =>
                 {
-                    let is_new_failure = self.retries.record_failure(FailureCause::Denial(denial));
+                    let is_new_failure = self.retry_policy.record_failure(FailureCause::Denial(denial));
                     if is_new_failure {
                         eprintln!("cannot read, retrying: {failure}");
                     }
@@ -177,7 +177,7 @@ impl Member<'_> {
             tokio::select! {
                 biased;
                 _ = self.stop_signals.next() => return Ok(Event::StopSignal),
-                () = sleep_until(last_printed_at + NOTICE_AFTER), if may_report_wait => {
+                () = sleep_until(last_printed_at + NOTICE_DELAY), if may_report_wait => {
                     may_report_wait = false;
                     self.report_wait_for_partitions();
                 }

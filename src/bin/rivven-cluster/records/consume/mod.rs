@@ -23,7 +23,7 @@ pub use self::options::ConsumeOptions;
 use self::options::{OnDeletion, OnDivergence};
 use self::position_file::PositionFile;
 use self::printing::{Printer, PrinterState};
-use self::retries::{FailureCause, Retries};
+use self::retries::{FailureCause, RetryPolicy};
 use super::stall::NeededPartitions;
 use super::start::Start;
 use crate::output::Failure;
@@ -55,12 +55,13 @@ struct FetchedBatch {
 
 pub async fn consume(options: &ConsumeOptions) -> Result<(), Failure> {
     let (client, manager) = options.connection.open_partition_manager().await?;
-    let retries = Retries::begin(&client, options.follow, &options.topic, options.group.as_deref()).await;
+    let retry_policy =
+        RetryPolicy::new(&client, options.follow, &options.topic, options.group.as_deref()).await;
     let manager = Arc::new(manager);
     let consumption = async {
         match &options.group {
-            Some(group) => in_group::consume(options, group, manager.clone(), retries).await,
-            None => consume_without_group(options, manager.clone(), retries).await,
+            Some(group) => in_group::consume(options, group, manager.clone(), retry_policy).await,
+            None => consume_without_group(options, manager.clone(), retry_policy).await,
         }
     };
     let needed_partitions =
@@ -75,7 +76,7 @@ pub async fn consume(options: &ConsumeOptions) -> Result<(), Failure> {
 async fn consume_without_group(
     options: &ConsumeOptions,
     manager: Arc<PartitionManager>,
-    retries: Retries,
+    retry_policy: RetryPolicy,
 ) -> Result<(), Failure> {
     let topic = &options.topic;
     let partition_numbers = selected_partitions(options, &manager)?;
@@ -97,10 +98,10 @@ async fn consume_without_group(
                 consumer,
                 partition_number,
                 requested_start,
-                follows: options.follow,
+                is_following: options.follow,
                 on_divergence: options.on_difference,
                 on_deletion: options.on_deletion,
-                retries,
+                retry_policy,
             };
             reader.read(memory_share.clone(), sender.clone())
         };
@@ -119,7 +120,7 @@ async fn consume_without_group(
         tokio::select! {
             biased;
             _ = position_write_ticks.tick() => {
-                position_file.write()?;
+                position_file.write_if_dirty()?;
                 if reads_new_partitions && let Ok(partition_count) = manager.partitions(topic) {
                     // `--from` does not apply to partitions that are added during the run.
                     let requested_start = None;
@@ -145,7 +146,7 @@ async fn consume_without_group(
             }
         }
     };
-    position_file.write()?;
+    position_file.write_if_dirty()?;
     result
 }
 
@@ -165,7 +166,7 @@ async fn open_position_file(
     if must_store_start_positions(options) {
         for partition_number in partition_numbers {
             let position = find_start_position(manager, topic, partition_number, options.start()).await?;
-            position_file.record(position);
+            position_file.set_position(position);
         }
     }
     Ok(position_file)
@@ -209,7 +210,7 @@ async fn print_batch(
     // The reservation lasts until this function returns.
     let FetchedBatch { position, records, _memory_reservation } = batch;
     if records.is_empty() {
-        position_file.record(position);
+        position_file.set_position(position);
         return Ok(ControlFlow::Continue(()));
     }
     printer.begin_batch(position.partition().number, records);
@@ -217,9 +218,9 @@ async fn print_batch(
         let wait_result = printer.wait_for_batch(POSITION_WRITE_INTERVAL).await;
         // Moves the position back from the end of the batch to the first record that has not been printed.
         let printed_position = position.before(printer.printed_end_offset());
-        position_file.record(printed_position);
+        position_file.set_position(printed_position);
         match wait_result? {
-            PrinterState::Printing => position_file.write()?,
+            PrinterState::Printing => position_file.write_if_dirty()?,
             PrinterState::Ready => return Ok(ControlFlow::Continue(())),
             PrinterState::Finished => return Ok(ControlFlow::Break(())),
         }
@@ -278,8 +279,8 @@ struct PartitionReader {
     on_divergence: OnDivergence,
     on_deletion: OnDeletion,
     /// Whether `--follow` is set, so that the reader waits for new records at the end of the partition.
-    follows: bool,
-    retries: Retries,
+    is_following: bool,
+    retry_policy: RetryPolicy,
 }
 
 impl PartitionReader {
@@ -302,7 +303,7 @@ impl PartitionReader {
         // The first fetch returns at once, even without records.
         let mut fetch_wait = Duration::ZERO;
         let mut empty_response_count = 0;
-        while self.follows || empty_response_count < EMPTY_RESPONSES_MAX {
+        while self.is_following || empty_response_count < EMPTY_RESPONSES_MAX {
             let (records, reservation) = match self.consumer.next_in(&memory_share, fetch_wait).await {
                 Ok(fetched) => fetched,
                 Err(failure) => {
@@ -317,11 +318,11 @@ impl PartitionReader {
                     continue;
                 }
             };
-            self.retries.record_success();
+            self.retry_policy.record_success();
             // The position counts only once the consumer has checked that the leader's log has not diverged from it.
             let is_position_validated = self.consumer.is_checked();
             fetch_wait =
-                if self.follows && is_position_validated { FETCH_WAIT_LONG } else { FETCH_WAIT_SHORT };
+                if self.is_following && is_position_validated { FETCH_WAIT_LONG } else { FETCH_WAIT_SHORT };
             empty_response_count =
                 if records.is_empty() { empty_response_count.saturating_add(1) } else { 0 };
             if !is_position_validated {
@@ -358,7 +359,7 @@ impl PartitionReader {
 
     /// Returns the high watermark, before which this run stops. Returns `None` with `--follow`.
     async fn fetch_stop_offset(&mut self) -> Result<Option<Offset>, Failure> {
-        if self.follows {
+        if self.is_following {
             return Ok(None);
         }
         loop {
@@ -412,9 +413,9 @@ impl PartitionReader {
     async fn back_off_or_fail(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
         let partition_number = self.partition_number;
         if let Some(denial) = failure.denial()
-            && self.retries.should_retry(denial)
+            && self.retry_policy.should_retry(denial)
         {
-            let is_new_failure = self.retries.record_failure(FailureCause::Denial(denial));
+            let is_new_failure = self.retry_policy.record_failure(FailureCause::Denial(denial));
             if is_new_failure {
                 eprintln!("cannot read partition {partition_number}, retrying: {failure}");
             }
@@ -428,10 +429,10 @@ impl PartitionReader {
             };
             return Err(Failure(format!("partition {partition_number}{offset_text}: {failure}")));
         };
-        if !self.follows {
+        if !self.is_following {
             return Err(Failure(format!("partition {partition_number}: {failure}")));
         }
-        let is_new_failure = self.retries.record_failure(FailureCause::Outage);
+        let is_new_failure = self.retry_policy.record_failure(FailureCause::Outage);
         if is_new_failure {
             eprintln!("cannot read partition {partition_number}, retrying: {timeout_reason}");
         }

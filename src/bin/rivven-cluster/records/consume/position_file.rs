@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::output::Failure;
 
 /// Errors of a file that can still be written in place, such as a bind mount.
-const IRREPLACEABLE_ERRORS: [ErrorKind; 4] = [
+const REPLACE_UNSUPPORTED_ERRORS: [ErrorKind; 4] = [
     ErrorKind::ResourceBusy,
     ErrorKind::PermissionDenied,
     ErrorKind::ReadOnlyFilesystem,
@@ -33,7 +33,7 @@ pub struct PositionFile {
     #[serde(skip)]
     path: Option<PathBuf>,
     #[serde(skip)]
-    has_changed: bool,
+    is_dirty: bool,
 }
 
 impl PositionFile {
@@ -44,7 +44,7 @@ impl PositionFile {
         let to_write_failure =
             |error: io::Error| to_failure(&format_args!("cannot store a position there: {error}"));
         let empty_file =
-            PositionFile { path: Some(writable_target(path).map_err(to_write_failure)?), ..empty_file };
+            PositionFile { path: Some(resolve_writable_path(path).map_err(to_write_failure)?), ..empty_file };
         let text = std::fs::read_to_string(path).map_err(|error| to_failure(&error))?;
         // An editor may have added a byte order mark.
         let text = text.trim_start_matches('\u{feff}').trim();
@@ -68,40 +68,43 @@ impl PositionFile {
     }
 
     /// Returns the position for the number of this partition. It may be one in an earlier topic of the same name.
-    pub fn position(&self, id: PartitionId) -> Option<RecordPosition> {
-        let offset = Offset::new(*self.partitions.get(&id.number)?);
-        match self.logs.get(&id.number) {
+    pub fn position(&self, partition: PartitionId) -> Option<RecordPosition> {
+        let offset = Offset::new(*self.partitions.get(&partition.number)?);
+        match self.logs.get(&partition.number) {
             Some(stored_position)
-                if stored_position.partition().number == id.number && stored_position.offset() == offset =>
+                if stored_position.partition().number == partition.number
+                    && stored_position.offset() == offset =>
             {
                 Some(stored_position.clone())
             }
-            _ => Some(RecordPosition::new(id, offset)),
+            _ => Some(RecordPosition::new(partition, offset)),
         }
     }
 
-    pub fn record(&mut self, position: RecordPosition) {
+    pub fn set_position(&mut self, position: RecordPosition) {
         let partition_number = position.partition().number;
         if self.logs.get(&partition_number) != Some(&position) {
-            self.has_changed = true;
+            self.is_dirty = true;
         }
         self.partitions.insert(partition_number, position.offset().value());
         self.logs.insert(partition_number, position);
     }
 
     /// Replaces the file, if the position has changed.
-    pub fn write(&mut self) -> Result<(), Failure> {
-        if !self.has_changed {
+    pub fn write_if_dirty(&mut self) -> Result<(), Failure> {
+        if !self.is_dirty {
             return Ok(());
         }
-        self.has_changed = false;
+        self.is_dirty = false;
         let Some(path) = &self.path else { return Ok(()) };
         let json = serde_json::to_vec(self)?;
         let write_result = match std::fs::metadata(path) {
             // A device such as `/dev/null` must stay what it is.
             Ok(metadata) if !metadata.is_file() => Ok(()),
-            _ => match replace(path, &json) {
-                Err(error) if IRREPLACEABLE_ERRORS.contains(&error.kind()) => overwrite(path, json),
+            _ => match replace_atomically(path, &json) {
+                Err(error) if REPLACE_UNSUPPORTED_ERRORS.contains(&error.kind()) => {
+                    overwrite_in_place(path, json)
+                }
                 replace_result => replace_result,
             },
         };
@@ -110,22 +113,22 @@ impl PositionFile {
 }
 
 /// Creates the file if it is missing, and returns its path without symbolic links. Fails if it cannot be written.
-fn writable_target(path: &Path) -> io::Result<PathBuf> {
+fn resolve_writable_path(path: &Path) -> io::Result<PathBuf> {
     let open_result = File::options().append(true).create(true).open(path);
-    let target = path.canonicalize();
-    match (open_result, target) {
-        (Ok(_), target) => target,
+    let resolved_path = path.canonicalize();
+    match (open_result, resolved_path) {
+        (Ok(_), resolved_path) => resolved_path,
         // A read-only file can still be replaced.
-        (Err(_), Ok(target)) if target.is_file() => {
-            replace(&target, &std::fs::read(&target)?)?;
-            Ok(target)
+        (Err(_), Ok(resolved_path)) if resolved_path.is_file() => {
+            replace_atomically(&resolved_path, &std::fs::read(&resolved_path)?)?;
+            Ok(resolved_path)
         }
         (Err(error), _) => Err(error),
     }
 }
 
 /// Replaces a file atomically.
-fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
+fn replace_atomically(path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary_path = path.with_added_extension("new");
     let mut file = File::create(&temporary_path)?;
     // Some file systems have no permissions.
@@ -141,7 +144,7 @@ fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
 }
 
 /// Overwrites a file that cannot be replaced, such as a bind mount. It is padded instead of truncated, so it is never empty.
-fn overwrite(path: &Path, mut content: Vec<u8>) -> io::Result<()> {
+fn overwrite_in_place(path: &Path, mut content: Vec<u8>) -> io::Result<()> {
     let mut file = File::options().write(true).open(path)?;
     content.resize(content.len().max(to_usize(file.metadata()?.len())), b' ');
     file.write_all(&content)?;

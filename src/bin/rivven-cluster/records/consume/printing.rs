@@ -18,10 +18,10 @@ use tokio::time::timeout;
 
 use crate::output;
 use crate::output::Failure;
-use crate::records::format::{OutputFormat, add_line};
+use crate::records::format::{OutputFormat, append_line};
 
 /// Bytes that a pipe with free space takes without blocking (`PIPE_BUF` on Linux).
-const CHUNK_BYTES: usize = 4096;
+const PIPE_BUF_BYTES: usize = 4096;
 /// Time for which the thread waits for free space before it checks whether it is to stop.
 const POLL_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 
@@ -30,7 +30,7 @@ const UNLIMITED: u64 = u64::MAX;
 
 /// Prints one batch of records at a time, up to a total number.
 pub struct Printer {
-    jobs: std::sync::mpsc::Sender<Job>,
+    job_sender: std::sync::mpsc::Sender<Job>,
     shared: Arc<Shared>,
     current_batch: Option<PendingBatch>,
     /// Number of records that may still be printed.
@@ -83,7 +83,7 @@ struct Shared {
 
 impl Printer {
     pub fn start(format: OutputFormat, record_limit: Option<u64>) -> Result<Printer, Failure> {
-        let (jobs, job_receiver) = std::sync::mpsc::channel::<Job>();
+        let (job_sender, job_receiver) = std::sync::mpsc::channel::<Job>();
         let shared = Arc::new(Shared::default());
         let thread_shared = Arc::clone(&shared);
         // The process does not wait for this thread, which a terminal can block.
@@ -93,7 +93,7 @@ impl Printer {
             }
         })?;
         Ok(Printer {
-            jobs,
+            job_sender,
             shared,
             current_batch: None,
             remaining_records: record_limit.unwrap_or(UNLIMITED),
@@ -107,7 +107,7 @@ impl Printer {
         records.truncate(to_usize(self.remaining_records));
         self.shared.printed_end_offset.store(first_offset.value(), Ordering::Release);
         self.shared.should_stop.store(false, Ordering::Release);
-        let _ = self.jobs.send(Job { partition, records, result_sender });
+        let _ = self.job_sender.send(Job { partition, records, result_sender });
         self.current_batch = Some(PendingBatch { first_offset, result_receiver });
     }
 
@@ -125,12 +125,12 @@ impl Printer {
     pub async fn wait_for_batch(&mut self, wait_limit: Duration) -> Result<PrinterState, Failure> {
         let Some(batch) = &mut self.current_batch else { return Ok(self.idle_state()) };
         let first_offset = batch.first_offset;
-        let Ok(received) = timeout(wait_limit, &mut batch.result_receiver).await else {
+        let Ok(receive_result) = timeout(wait_limit, &mut batch.result_receiver).await else {
             return Ok(PrinterState::Printing);
         };
         self.current_batch = None;
         self.remaining_records -= self.printed_end_offset().value() - first_offset.value();
-        let print_result = received?;
+        let print_result = receive_result?;
         match print_result? {
             OutputState::Open => Ok(self.idle_state()),
             OutputState::Closed => Ok(PrinterState::Finished),
@@ -153,21 +153,21 @@ impl Shared {
         let mut buffer = Vec::new();
         let mut chunk_end_offset = Offset::default();
         for record in records {
-            let chunk_bytes = buffer.len();
-            add_line(&mut buffer, partition, record, format)?;
+            let chunk_len = buffer.len();
+            append_line(&mut buffer, partition, record, format)?;
             // If the new line does not fit, the lines before it are a chunk.
-            if chunk_bytes > 0 && buffer.len() > CHUNK_BYTES {
-                match self.write_chunk(&buffer[..chunk_bytes], chunk_end_offset) {
-                    Ok(ChunkOutcome::Written) => buffer.drain(..chunk_bytes),
+            if chunk_len > 0 && buffer.len() > PIPE_BUF_BYTES {
+                match self.write_chunk(&buffer[..chunk_len], chunk_end_offset) {
+                    Ok(ChunkOutcome::Written) => buffer.drain(..chunk_len),
                     Ok(ChunkOutcome::Stopped) => return Ok(OutputState::Open),
-                    Err(error) => return Ok(record_write_error(error)),
+                    Err(error) => return Ok(close_output_after(error)),
                 };
             }
             chunk_end_offset = record.offset.next();
         }
         match self.write_chunk(&buffer, chunk_end_offset) {
             Ok(ChunkOutcome::Written | ChunkOutcome::Stopped) => Ok(OutputState::Open),
-            Err(error) => Ok(record_write_error(error)),
+            Err(error) => Ok(close_output_after(error)),
         }
     }
 
@@ -181,7 +181,7 @@ impl Shared {
             if !has_begun && self.should_stop.load(Ordering::Acquire) {
                 return Ok(ChunkOutcome::Stopped);
             }
-            let write_end = chunk.len().min(written_bytes + CHUNK_BYTES);
+            let write_end = chunk.len().min(written_bytes + PIPE_BUF_BYTES);
             let write_result = match poll_result {
                 // The poll has timed out.
                 Ok(0) => continue,
@@ -200,7 +200,7 @@ impl Shared {
 }
 
 /// Stores the error for the end of the command. After any error, the output counts as closed.
-fn record_write_error(error: io::Error) -> OutputState {
+fn close_output_after(error: io::Error) -> OutputState {
     output::record_write_result(Err(error));
     OutputState::Closed
 }

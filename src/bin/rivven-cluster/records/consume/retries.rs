@@ -5,8 +5,8 @@ use rivven_cluster::node::Caller;
 use rivven_cluster::quic::Client;
 
 #[derive(Clone, Copy)]
-pub(super) struct Retries {
-    follows: bool,
+pub(super) struct RetryPolicy {
+    is_following: bool,
     /// Whether the command has had its grants. One that never had them is a mistake, and fails.
     was_permitted: bool,
     /// The failure that was reported last.
@@ -19,10 +19,15 @@ pub(super) enum FailureCause {
     Denial(DenialKind),
 }
 
-impl Retries {
-    pub(super) async fn begin(client: &Client, follows: bool, topic: &str, group: Option<&str>) -> Retries {
-        let was_permitted = follows && is_permitted(client, topic, group).await;
-        Retries { follows, was_permitted, last_reported_cause: None }
+impl RetryPolicy {
+    pub(super) async fn new(
+        client: &Client,
+        is_following: bool,
+        topic: &str,
+        group: Option<&str>,
+    ) -> RetryPolicy {
+        let was_permitted = is_following && has_required_grants(client, topic, group).await;
+        RetryPolicy { is_following, was_permitted, last_reported_cause: None }
     }
 
     pub(super) fn record_success(&mut self) {
@@ -32,7 +37,7 @@ impl Retries {
 
     /// Returns whether the command waits until this denial ends.
     pub(super) fn should_retry(&self, denial: DenialKind) -> bool {
-        self.follows && (self.was_permitted || denial != DenialKind::Permission)
+        self.is_following && (self.was_permitted || denial != DenialKind::Permission)
     }
 
     /// Records a failure, and returns whether it differs from the last one.
@@ -43,7 +48,7 @@ impl Retries {
     }
 }
 
-async fn is_permitted(client: &Client, topic: &str, group: Option<&str>) -> bool {
+async fn has_required_grants(client: &Client, topic: &str, group: Option<&str>) -> bool {
     let Ok(grants) = client.own_grants().await else { return false };
     // A client without a list of grants is unrestricted.
     let Some(grants) = grants else { return true };
