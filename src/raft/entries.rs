@@ -1,12 +1,13 @@
 //! A list of entries that is cheap to copy.
 //!
-//! An image of the machine contains the log, which can have a million entries in memory, and images are taken
-//! often. So the entries are kept in chunks that copies share. Only the last chunk is ever extended, and it is
-//! copied first if it is shared.
+//! An [image](super::image) of the machine contains the log, which can have a million entries in memory, and images
+//! are taken often. So the entries are kept in chunks that copies share. Only the last chunk is ever extended, and it
+//! is copied first if it is shared.
 //!
-//! Freeing the memory of a million entries takes a tenth of a second. So the chunks of removed entries are freed a
-//! few at a time. While the log grows quickly, each of them is kept until it can replace a new chunk. Otherwise the
-//! allocator would return their memory to the system after each snapshot, and fault it in again at once.
+//! Freeing the memory of a million entries takes a tenth of a second. So the chunks of removed entries become
+//! *garbage*, of which a little is freed in each *step*, that is, for each input or timeout of the machine. While the
+//! log grows quickly, garbage is reused for new chunks instead. Otherwise the allocator would return its memory to the
+//! system after each snapshot, and fault it in again at once.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::base::primitives::to_u64;
 
 /// Number of entries in a full chunk.
 const CHUNK_ENTRIES: usize = 256;
-/// Number of chunks that are freed at a time.
+/// Maximum number of chunks that one step frees.
 const FREED_CHUNKS_PER_STEP: usize = 16;
 /// Number of freed bytes after which a step frees no more entries.
 const FREED_BYTES_PER_STEP: u64 = 8 * 1024 * 1024;
@@ -28,8 +29,13 @@ const FREED_BYTES_PER_STEP: u64 = 8 * 1024 * 1024;
 const REUSE_STEPS: u32 = 256;
 /// Maximum size of a chunk that is kept for reuse, in bytes.
 const REUSED_CHUNK_BYTES_MAX: u64 = 1024 * 1024;
+/// Size of an entry without its content, in bytes. It is not `size_of`, so that a node behaves the same with either
+/// protobuf library that raft-rs supports.
+const ENTRY_OVERHEAD_BYTES: usize = 96;
 
 /// Entries in the order of the log.
+///
+/// An *offset* counts from the first entry that is not removed, a *physical offset* from the start of the first chunk.
 ///
 /// Invariant: every chunk but the last is full, and at least one entry of the first chunk is not removed.
 #[derive(Debug, Default)]
@@ -58,15 +64,12 @@ impl Chunk {
     }
 }
 
-/// Size of an entry without its content. It is the same for both codecs of raft-rs, so that a node behaves the same.
-const ENTRY_OVERHEAD_BYTES: usize = 96;
-
 /// Returns the memory that an entry takes, in bytes.
-pub(super) fn entry_memory_bytes(entry: &eraftpb::Entry) -> u64 {
-    let entry_bytes = entry.data.len() + entry.context.len() + ENTRY_OVERHEAD_BYTES;
-    to_u64(entry_bytes)
+fn entry_memory_bytes(entry: &eraftpb::Entry) -> u64 {
+    to_u64(entry.data.len() + entry.context.len() + ENTRY_OVERHEAD_BYTES)
 }
 
+/// A clone shares the chunks, and has no garbage.
 impl Clone for Entries {
     fn clone(&self) -> Entries {
         let Entries { chunks, removed_prefix_len, bytes, garbage: _, reuse_steps_left: _ } = self;
@@ -94,15 +97,16 @@ impl Entries {
 
     pub(super) fn get(&self, offset: usize) -> Option<&eraftpb::Entry> {
         effort::spend(1);
-        let offset = offset + self.removed_prefix_len;
-        self.chunks.get(offset / CHUNK_ENTRIES)?.entries.get(offset % CHUNK_ENTRIES)
+        let physical_offset = offset + self.removed_prefix_len;
+        let chunk = self.chunks.get(physical_offset / CHUNK_ENTRIES)?;
+        chunk.entries.get(physical_offset % CHUNK_ENTRIES)
     }
 
     pub(super) fn back(&self) -> Option<&eraftpb::Entry> {
         self.chunks.back()?.entries.last()
     }
 
-    /// Returns the entries from position `start` on.
+    /// Returns the entries from offset `start` on.
     pub(super) fn iter_from(&self, start: usize) -> impl Iterator<Item = &eraftpb::Entry> {
         (start..).map_while(|offset| self.get(offset))
     }
@@ -112,18 +116,19 @@ impl Entries {
         self.bytes
     }
 
-    /// Returns how many of the last `count_max` entries before position `end` fit into `bytes_max`.
+    /// Returns how many of the last `count_max` entries before offset `end` fit into `bytes_max`.
     pub(super) fn count_fitting(&self, end: usize, count_max: usize, bytes_max: u64) -> usize {
         let start_min = end.saturating_sub(count_max);
         let mut start = end;
         let mut remaining_bytes = bytes_max;
         while start > start_min {
-            // Position of the next entry to count, from the start of the first chunk.
-            let offset = start - 1 + self.removed_prefix_len;
-            let Some(chunk) = self.chunks.get(offset / CHUNK_ENTRIES) else { break };
-            let Some(entry) = chunk.entries.get(offset % CHUNK_ENTRIES) else { break };
+            // The entries are counted backward, so the next one is the one before `start`.
+            let physical_offset = start - 1 + self.removed_prefix_len;
+            let offset_in_chunk = physical_offset % CHUNK_ENTRIES;
+            let Some(chunk) = self.chunks.get(physical_offset / CHUNK_ENTRIES) else { break };
+            let Some(entry) = chunk.entries.get(offset_in_chunk) else { break };
             // Count a whole chunk at once where possible, because a million entries would take too long one by one.
-            let is_last_of_chunk = offset % CHUNK_ENTRIES + 1 == chunk.entries.len();
+            let is_last_of_chunk = offset_in_chunk + 1 == chunk.entries.len();
             let whole_chunk_fits = chunk.entries.len() <= start - start_min && chunk.bytes <= remaining_bytes;
             let (counted_entries, counted_bytes) = if is_last_of_chunk && whole_chunk_fits {
                 (chunk.entries.len(), chunk.bytes)
@@ -137,9 +142,11 @@ impl Entries {
             remaining_bytes -= counted_bytes;
         }
         let fitting_count = end - start;
-        // The simulated effort must not depend on chunk boundaries, which can differ in a restored copy. So it assumes the
-        // worst case: two partial chunks that are counted entry by entry, and one unit for each whole chunk.
-        effort::spend(to_u64(fitting_count.min(2 * CHUNK_ENTRIES) + fitting_count / CHUNK_ENTRIES));
+        // The simulated CPU cost must not depend on chunk boundaries, which can differ in a restored copy. So it
+        // assumes the worst case: two partial chunks that are counted entry by entry, and one unit per whole chunk.
+        let partial_chunks_cost = fitting_count.min(2 * CHUNK_ENTRIES);
+        let whole_chunks_cost = fitting_count / CHUNK_ENTRIES;
+        effort::spend(to_u64(partial_chunks_cost + whole_chunks_cost));
         fitting_count
     }
 
@@ -156,12 +163,9 @@ impl Entries {
 
     /// Appends an empty chunk, in the memory of a removed one if possible.
     fn add_chunk(&mut self) {
-        // Large entries would add far more memory than the chunks that they replace.
-        self.reuse_steps_left = if self.chunks.back().is_some_and(|full_chunk| full_chunk.is_reusable()) {
-            REUSE_STEPS
-        } else {
-            0
-        };
+        // Garbage is kept only while the entries are small. Reuse would save little compared with large entries.
+        let has_small_entries = self.chunks.back().is_some_and(|full_chunk| full_chunk.is_reusable());
+        self.reuse_steps_left = if has_small_entries { REUSE_STEPS } else { 0 };
         // A chunk that an image still shares cannot be reused.
         let reused_chunk = self.garbage.pop_if(|chunk| chunk.is_reusable()).and_then(Arc::into_inner);
         let mut entries = reused_chunk.map_or_else(Vec::new, |chunk| chunk.entries);
@@ -173,15 +177,20 @@ impl Entries {
     /// Removes the first `count` entries.
     pub(super) fn remove_prefix(&mut self, count: usize) {
         if count >= self.len() {
-            return self.truncate(0);
+            self.truncate(0);
+            return;
         }
-        let removed_prefix_len = self.removed_prefix_len + count;
-        for chunk in self.chunks.drain(..removed_prefix_len / CHUNK_ENTRIES) {
+        let physical_start = self.removed_prefix_len + count;
+        for chunk in self.chunks.drain(..physical_start / CHUNK_ENTRIES) {
             self.bytes -= chunk.bytes;
             self.garbage.push(chunk);
         }
-        self.removed_prefix_len = removed_prefix_len % CHUNK_ENTRIES;
-        // The removed entries of a chunk that is still needed stay, but without their content.
+        self.removed_prefix_len = physical_start % CHUNK_ENTRIES;
+        self.clear_removed_prefix();
+    }
+
+    /// Drops the content of the removed entries that remain in the first chunk.
+    fn clear_removed_prefix(&mut self) {
         if self.removed_prefix_len == 0 {
             return;
         }
@@ -212,14 +221,15 @@ impl Entries {
         if len >= self.len() {
             return;
         }
-        let end = len + self.removed_prefix_len;
-        for chunk in self.chunks.drain(end.div_ceil(CHUNK_ENTRIES)..) {
+        let physical_len = len + self.removed_prefix_len;
+        let kept_chunk_count = physical_len.div_ceil(CHUNK_ENTRIES);
+        for chunk in self.chunks.drain(kept_chunk_count..) {
             self.bytes -= chunk.bytes;
             self.garbage.push(chunk);
         }
         if let Some(last_chunk) = self.chunks.back_mut() {
             let last_chunk = Arc::make_mut(last_chunk);
-            let kept_in_last_chunk = (end - 1) % CHUNK_ENTRIES + 1;
+            let kept_in_last_chunk = physical_len - (kept_chunk_count - 1) * CHUNK_ENTRIES;
             let removed_bytes: u64 =
                 last_chunk.entries.drain(kept_in_last_chunk..).map(|entry| entry_memory_bytes(&entry)).sum();
             last_chunk.bytes -= removed_bytes;
@@ -227,18 +237,21 @@ impl Entries {
         }
     }
 
-    /// Frees the memory of some removed entries.
+    /// Frees one step's share of the garbage, unless it is kept for reuse.
     pub(super) fn free_garbage(&mut self) {
         self.reuse_steps_left = self.reuse_steps_left.saturating_sub(1);
-        let is_reusable = |chunk: Option<&Arc<Chunk>>| chunk.is_some_and(|chunk| chunk.is_reusable());
-        if self.reuse_steps_left > 0 && is_reusable(self.garbage.last()) && is_reusable(self.chunks.back()) {
+        let is_garbage_reusable = self.garbage.last().is_some_and(|chunk| chunk.is_reusable());
+        let has_small_entries = self.chunks.back().is_some_and(|chunk| chunk.is_reusable());
+        if self.reuse_steps_left > 0 && is_garbage_reusable && has_small_entries {
             return;
         }
         let mut freed_bytes = 0;
         for _ in 0..FREED_CHUNKS_PER_STEP {
             let Some(chunk) = self.garbage.last_mut() else { break };
-            // A chunk that an image shares is freed with the image.
-            while let Some(entry) = Arc::get_mut(chunk).and_then(|chunk| chunk.entries.pop()) {
+            // `get_mut` fails for a chunk that an image shares. Such a chunk is freed with the image.
+            while let Some(unshared_chunk) = Arc::get_mut(chunk)
+                && let Some(entry) = unshared_chunk.entries.pop()
+            {
                 freed_bytes += entry_memory_bytes(&entry);
                 if freed_bytes >= FREED_BYTES_PER_STEP {
                     return;

@@ -2,10 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Upper bound of [`Flow::appends_in_flight_max`]. A leader uses 8 bytes for each of them, for each follower.
+/// Highest valid [`Flow::appends_in_flight_max`]. A leader reserves 8 bytes per append in flight and follower.
 const APPENDS_IN_FLIGHT_MAX: usize = 1 << 20;
-/// Upper bound of [`Flow::append_bytes_max`], in bytes. The rest of a message is for the metadata of its
-/// entries.
+/// Value at which [`Flow::append_bytes_max`] is capped. It leaves room in a message for the metadata of the entries.
 const APPEND_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// Flow control for log replication: limits on the data that a leader has in flight or uncommitted.
@@ -70,7 +69,7 @@ impl Flow {
         Ok(())
     }
 
-    /// Returns the maximum size of the entries in one append, in bytes.
+    /// Returns `append_bytes_max`, capped at [`APPEND_BYTES_MAX`].
     pub(super) fn effective_append_bytes_max(&self) -> u64 {
         self.append_bytes_max.min(APPEND_BYTES_MAX)
     }

@@ -15,6 +15,9 @@ use super::log::{BIRTH, INDEX_MAX, Log};
 use super::message::{Body, Entry, Message, Position, READ_CONTEXT_BYTES, Verdict};
 use crate::base::id::{LogIndex, NodeId, Term};
 
+/// Maximum amount by which the term of a message may exceed the term of this node.
+pub(super) const TERM_JUMP_MAX: u64 = 1 << 20;
+
 /// The reason why Raft rejected a message from a peer. Unless noted otherwise, the message had no effect.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
@@ -89,9 +92,7 @@ impl Refusal {
         Refusal::SecondLeader,
         Refusal::VotePromised,
     ];
-}
 
-impl Refusal {
     /// Returns whether the rejected message shows that a safety property of the cluster has already been violated.
     #[must_use]
     pub fn is_alarming(self) -> bool {
@@ -99,15 +100,12 @@ impl Refusal {
     }
 }
 
-/// Maximum distance between the term of a message and the term of this node.
-pub(super) const TERM_JUMP_MAX: u64 = 1 << 20;
-
-/// Checks `message` from the peer `from`, as named by its certificate.
+/// Checks whether `message` may be passed to raft-rs. `from` is the authenticated sender.
 pub(super) fn admit(recipient: &Recipient<'_>, from: NodeId, message: &Message) -> Result<(), Refusal> {
     let raft = &recipient.raw.raft;
     recipient.check_envelope(from, message)?;
     if message.term.value() < raft.term {
-        // raft-rs does not trust the content of a message of an earlier term. That content may rightly
+        // raft-rs ignores the content of a message of an earlier term, so it needs no check. It may legitimately
         // contradict entries that were committed since.
         return Ok(());
     }
@@ -115,13 +113,14 @@ pub(super) fn admit(recipient: &Recipient<'_>, from: NodeId, message: &Message) 
         Body::Append { previous, entries, .. } => recipient.check_append(message.term, *previous, entries),
         Body::AppendAccepted { index, commit } => recipient.check_acknowledged_indexes(&[*index, *commit]),
         Body::AppendRejected { index, hint, commit } => {
-            // Every log begins after `BIRTH`, so a hint before it would ask for entries that do not exist.
+            // `BIRTH` is the position before the first entry of every log, so no correct hint is below it.
             let is_hint_valid =
                 BIRTH.index <= hint.index && hint.index <= *index && hint.term <= message.term;
             require(is_hint_valid, Refusal::AckBeyondLog)?;
             recipient.check_acknowledged_indexes(&[hint.index, *commit])
         }
         Body::Vote(ballot) | Body::PreVote(ballot) => {
+            // The promise does not apply to a leadership transfer, because the leader has given up its lease.
             require(ballot.transfer || !recipient.has_promised_not_to_vote, Refusal::VotePromised)?;
             require(
                 is_valid_position(ballot.last) && is_valid_position(ballot.commit),
@@ -133,7 +132,7 @@ pub(super) fn admit(recipient: &Recipient<'_>, from: NodeId, message: &Message) 
         }
         Body::Heartbeat { commit, context } => {
             recipient.check_no_second_leader(message.term)?;
-            require(matches!(context.len(), 0 | READ_CONTEXT_BYTES), Refusal::MalformedContext)?;
+            require(is_valid_read_context(context), Refusal::MalformedContext)?;
             require(commit.value() <= recipient.last_index(), Refusal::CommitBeyondLog)
         }
         Body::HeartbeatResponse { commit, .. } => recipient.check_acknowledged_indexes(&[*commit]),
@@ -146,26 +145,26 @@ pub(super) fn admit(recipient: &Recipient<'_>, from: NodeId, message: &Message) 
     }
 }
 
-/// Checks that an append or a heartbeat could come from a correct leader of any cluster.
+/// Returns whether `message` is an append or a heartbeat that a correct leader could send, whatever this node's state.
 pub(crate) fn is_well_formed(message: &Message) -> bool {
     let is_body_valid = if let Body::Append { previous, entries, .. } = &message.body {
         check_entry_sequence(message.term, *previous, entries).is_ok()
     } else if let Body::Heartbeat { context, .. } = &message.body {
-        matches!(context.len(), 0 | READ_CONTEXT_BYTES)
+        is_valid_read_context(context)
     } else {
         false
     };
-    is_body_valid && message.term > Term::new(0)
+    is_body_valid && is_valid_term(message.term)
 }
 
 /// Checks that entries follow `previous` without a gap, and that terms never decrease (Raft §5.3).
-fn check_entry_sequence(term: Term, previous: Position, entries: &[Entry]) -> Result<(), Refusal> {
-    require(is_valid_position(previous) && previous.term <= term, Refusal::MalformedAppend)?;
+fn check_entry_sequence(leader_term: Term, previous: Position, entries: &[Entry]) -> Result<(), Refusal> {
+    require(is_valid_position(previous) && previous.term <= leader_term, Refusal::MalformedAppend)?;
     let mut last_position = previous;
     for entry in entries {
-        let has_next_index = last_position.index.value().checked_add(1) == Some(entry.at.index.value());
-        let has_valid_term =
-            last_position.term <= entry.at.term && entry.at.term <= term && entry.at.term > Term::new(0);
+        let Position { index, term } = entry.at;
+        let has_next_index = last_position.index.value().checked_add(1) == Some(index.value());
+        let has_valid_term = is_valid_term(term) && (last_position.term..=leader_term).contains(&term);
         require(has_next_index && has_valid_term, Refusal::MalformedAppend)?;
         last_position = entry.at;
     }
@@ -174,10 +173,11 @@ fn check_entry_sequence(term: Term, previous: Position, entries: &[Entry]) -> Re
 
 /// State of the receiving node that messages are compared with.
 pub(super) struct Recipient<'a> {
+    /// State of raft-rs.
     pub(super) raw: &'a RawNode<Log>,
     /// Whether every entry that was ever appended is durable, including those that were replaced since.
     pub(super) is_log_durable: bool,
-    /// Whether the node has promised its leader to elect no other one. See [`promise`](super::promise).
+    /// Whether the node has promised its leader to elect no other leader. See [`promise`](super::promise).
     pub(super) has_promised_not_to_vote: bool,
 }
 
@@ -190,21 +190,21 @@ impl Recipient<'_> {
         self.raw.raft.state == StateRole::Leader
     }
 
+    /// Checks the receiver, the sender and the term.
     fn check_envelope(&self, from: NodeId, message: &Message) -> Result<(), Refusal> {
         let raft = &self.raw.raft;
         require(message.to.value() == raft.id, Refusal::Misaddressed)?;
         require(from.value() != raft.id, Refusal::Stranger)?;
         self.check_sender(from, &message.body)?;
-        require(message.term > Term::new(0), Refusal::TermZero)?;
+        require(is_valid_term(message.term), Refusal::TermZero)?;
         let term_max = raft.term.saturating_add(TERM_JUMP_MAX);
         require(message.term.value() <= term_max, Refusal::TermTooFarAhead)
     }
 
     /// Checks that this sender may send this kind of message.
     ///
-    /// Members may send anything, removed members nothing, and unknown nodes what leaders and candidates send.
-    /// A suspended member may have rejoined in entries that this node does not have yet. So it is treated as an
-    /// unknown node.
+    /// Members may send anything, and removed members nothing. An unknown node may send the requests of a leader or
+    /// a candidate. A suspended member counts as unknown, because it may have rejoined in entries that this node lacks.
     fn check_sender(&self, from: NodeId, body: &Body) -> Result<(), Refusal> {
         let membership = self.raw.store().membership();
         if membership.contains(from) {
@@ -225,22 +225,26 @@ impl Recipient<'_> {
     fn check_append(&self, term: Term, previous: Position, entries: &[Entry]) -> Result<(), Refusal> {
         self.check_no_second_leader(term)?;
         check_entry_sequence(term, previous, entries)?;
-        entries.iter().try_for_each(|entry| self.check_agrees_with_committed(entry.at))
+        for entry in entries {
+            self.check_agrees_with_committed(entry.at)?;
+        }
+        Ok(())
     }
 
     /// Checks that a committed entry never changes (Raft §5.4.3).
     fn check_agrees_with_committed(&self, position: Position) -> Result<(), Refusal> {
         let raft_log = &self.raw.raft.raft_log;
         let index = position.index.value();
-        // Only a committed entry whose term is still in memory can be compared.
-        if index > raft_log.committed || index + 1 < raft_log.first_index() {
+        let is_committed = index <= raft_log.committed;
+        // The log also knows the term of the entry just before its first one.
+        let is_term_known = index >= raft_log.first_index() - 1;
+        if !is_committed || !is_term_known {
             return Ok(());
         }
         require(raft_log.match_term(index, position.term.value()), Refusal::ContradictsCommitted)
     }
 
-    /// Checks that a term has one leader (Raft §5.2): while this node leads, no other node may lead the same
-    /// term.
+    /// Checks that this node does not lead `term`, which the sender claims to lead (Raft §5.2).
     fn check_no_second_leader(&self, term: Term) -> Result<(), Refusal> {
         let leads_same_term = self.is_leader() && term.value() == self.raw.raft.term;
         require(!leads_same_term, Refusal::SecondLeader)
@@ -252,8 +256,8 @@ impl Recipient<'_> {
         require(!self.is_leader() || is_within_log, Refusal::AckBeyondLog)
     }
 
-    /// Checks the answer to a vote request. The request is sent only when the log is durable, so no answer can
-    /// arrive before.
+    /// Checks a response to a vote request. A candidate sends the request only once its log is durable, so a response
+    /// cannot arrive earlier. A leader may get late responses while it is writing new entries.
     fn check_vote_response(&self, verdict: Verdict) -> Result<(), Refusal> {
         require(is_valid_position(verdict.commit), Refusal::MalformedBallot)?;
         require(self.is_leader() || self.is_log_durable, Refusal::PrematureVote)
@@ -263,6 +267,16 @@ impl Recipient<'_> {
 /// Returns whether index and term are both 0, which means "no entry", or both not 0.
 fn is_valid_position(position: Position) -> bool {
     (position.index == LogIndex::new(0)) == (position.term == Term::new(0))
+}
+
+/// Returns whether `term` is not 0, which raft-rs reserves for its local messages.
+fn is_valid_term(term: Term) -> bool {
+    term > Term::new(0)
+}
+
+/// Returns whether the context of a heartbeat is empty or has the length of a read ID.
+fn is_valid_read_context(context: &[u8]) -> bool {
+    context.is_empty() || context.len() == READ_CONTEXT_BYTES
 }
 
 fn require(condition: bool, refusal: Refusal) -> Result<(), Refusal> {

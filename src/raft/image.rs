@@ -13,26 +13,26 @@
 //!
 //! | private state | read by | restored by |
 //! |---|---|---|
-//! | ticks since the last heartbeat | `heartbeat_elapsed` | as many ticks, with the election counter held at 0 |
-//! | appends in flight to a follower | freeing a copy, index by index | adding the same indexes |
-//! | end of the log at the election | the first entry of the term | becoming leader on a log that ends there |
-//! | uncommitted bytes | `uncommitted_size` | an entry of that length |
-//! | `Ready`s that are not durable yet | [`OutstandingReadies`] | a `Ready` for each, over one dummy entry |
-//! | what the last `Ready` contained | nothing is ready | a first `Ready`, which is discarded |
+//! | ticks since the last heartbeat | `heartbeat_elapsed` | ticking that often, with the election counter held at 0 |
+//! | appends in flight to a follower | draining a copy of the in-flight window | adding the same indexes |
+//! | end of the log at the election | finding the first entry of the term | becoming leader on a log that ends there |
+//! | uncommitted bytes | `uncommitted_size` | counting a dummy entry of that length |
+//! | `Ready`s that are not durable yet | [`OutstandingReadies`] | issuing one `Ready` for each, with a dummy entry |
+//! | what the last `Ready` contained | not needed, as nothing is ready | issuing a first `Ready` and discarding it |
 //!
 //! raft-rs numbers these `Ready`s from 1 again. [`OutstandingReadies`] keeps the original numbers.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use serde::{Deserialize, Serialize};
-
 use raft::eraftpb::{self, MessageType};
-use raft::{INVALID_ID, Inflights, ProgressState, RawNode, StateRole};
+use raft::{INVALID_ID, Inflights, NO_LIMIT, ProgressState, RawNode, StateRole};
+use serde::{Deserialize, Serialize};
 
 use super::announce::Announcement;
 use super::config::{COMMITTED_BYTES_PER_READY, configure};
 use super::election::ClockImage;
 use super::flow::Flow;
+use super::guard::Refusal;
 use super::log::Log;
 use super::machine::Raft;
 use super::membership::Change;
@@ -45,9 +45,8 @@ use super::{Indexes, ReadyNumber, Role, SoftState, Timing, logger};
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
-use crate::raft::Refusal;
 
-/// Maximum of the uncommitted bytes in an image. No leader reaches it, so a larger value is invalid.
+/// Cap on the uncommitted bytes that are restored. No leader reaches it. It bounds the allocation for a corrupt image.
 const UNCOMMITTED_BYTES_MAX: usize = 1 << 32;
 
 /// A checkpoint of the in-memory state of a [`Raft`] whose outputs have been drained.
@@ -60,8 +59,7 @@ pub struct Image {
     vote: Option<NodeId>,
     indexes: Indexes,
     counters: Counters,
-    /// Replication progress of each member, as the leader knows it. On other nodes, what is left from their own
-    /// leadership.
+    /// Replication progress of each member, as the leader knows it. On other nodes it is stale.
     progress: SortedMap<NodeId, ProgressImage>,
     /// Whether each voter that has answered in the current election has granted its vote.
     votes: SortedMap<NodeId, bool>,
@@ -77,11 +75,11 @@ pub struct Image {
     promise: Promise,
     pending_snapshot_record: Option<PendingSnapshotRecord>,
     unapplied_changes: VecDeque<(Position, Change)>,
-    /// Index up to which the caller may read committed entries. `None` if it gets them as outputs instead.
+    /// [`Raft::applicable_index`] if the caller reads committed entries from the log, `None` if it gets them as outputs.
     applicable: Option<u64>,
     refusals: BTreeMap<Refusal, u64>,
     answered_heartbeat_at: SortedMap<NodeId, Instant>,
-    /// The `append_barriers` of the machine.
+    /// The [barriers](super::resend) of a leader: the value of [`Raft::append_barriers`].
     fences: SortedMap<NodeId, LogIndex>,
     announcement: Announcement,
 }
@@ -94,7 +92,7 @@ struct PendingRead {
     confirmed_by: BTreeSet<NodeId>,
 }
 
-/// Counters of raft-rs that appear nowhere else in the image.
+/// Scalar fields of raft-rs that appear nowhere else in the image, under the names that raft-rs gives them.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 struct Counters {
     election_elapsed: usize,
@@ -111,12 +109,16 @@ struct Counters {
 /// Replication progress of a member, as raft-rs stores it.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 struct ProgressImage {
+    /// Match index.
     matched: u64,
+    /// Next index to send.
     next: u64,
     state: ProgressStateImage,
     paused: bool,
+    /// Index of the snapshot that is being sent, or 0.
     pending_snapshot: u64,
     recent_active: bool,
+    /// Commit index that the member has reported.
     committed: u64,
     /// Last index of each append in flight.
     in_flight: Vec<u64>,
@@ -149,14 +151,15 @@ impl Raft {
             pending_conf_index: raft.pending_conf_index,
             persisted: raft.raft_log.persisted,
         };
+        let tracker = raft.prs();
         let progress =
-            raft.prs().iter().map(|(id, progress)| (to_node_id(id), ProgressImage::from_raft(progress)));
+            tracker.iter().map(|(id, progress)| (to_node_id(id), ProgressImage::from_raft(progress)));
         let pending_reads = raft.read_only.read_index_queue.iter().map(|context| {
-            let pending = &raft.read_only.pending_read_index[context];
+            let status = &raft.read_only.pending_read_index[context];
             PendingRead {
                 context: context.clone(),
-                index: LogIndex::new(pending.index),
-                confirmed_by: pending.acks.iter().map(to_node_id).collect(),
+                index: LogIndex::new(status.index),
+                confirmed_by: status.acks.iter().map(to_node_id).collect(),
             }
         });
         Some(Image {
@@ -167,7 +170,7 @@ impl Raft {
             indexes: self.indexes(),
             counters,
             progress: progress.collect(),
-            votes: raft.prs().votes().iter().map(|(id, granted)| (to_node_id(id), *granted)).collect(),
+            votes: tracker.votes().iter().map(|(id, granted)| (to_node_id(id), *granted)).collect(),
             pending_reads: pending_reads.collect(),
             clock: self.clock.image(),
             now: self.now,
@@ -205,13 +208,15 @@ impl Image {
         raft_log.persisted = self.counters.persisted;
         raft_log.applied = self.indexes.applied.value();
         let next_index = raft_log.store.last_entry_index() + 1;
+        // All entries are in the store. This drops the no-op entry that `become_leader` has appended.
         raft_log.unstable.entries = Vec::new();
         raft_log.unstable.entries_size = 0;
         raft_log.unstable.offset = next_index;
         self.set_soft_state(&mut raw);
         self.recreate_readies(&mut raw, next_index);
         self.set_counters(&mut raw);
-        self.set_tracker_and_reads(&mut raw);
+        self.set_progress_tracker(&mut raw);
+        self.set_pending_reads(&mut raw);
         let clock = self.clock.restore(&mut raw);
         Raft {
             raw,
@@ -240,11 +245,12 @@ impl Image {
         }
     }
 
-    /// Makes a node with this membership. A leader is elected on the log as it was at its election.
+    /// Creates a raft-rs node with the membership of the image.
+    ///
+    /// If the image is of a leader, the node becomes leader with the part of the log that it had at its election.
     fn new_raw_node(&self, timing: &Timing, flow: Flow) -> RawNode<Log> {
         let is_leader = self.soft_state.role == Role::Leader;
-        let first_of_term = self.log.first_index_of_term(self.soft_state.term);
-        let last_index = match first_of_term {
+        let last_index = match self.log.first_index_of_term(self.soft_state.term) {
             Some(first_index) if is_leader => first_index - 1,
             Some(_) | None => self.log.last_entry_index(),
         };
@@ -254,6 +260,7 @@ impl Image {
         let config = configure(self.id, timing, flow, applied);
         let mut raw = RawNode::new(&config, log, &logger::bridge()).expect("the same configuration");
         if is_leader {
+            // `become_leader` panics on a follower.
             raw.raft.state = StateRole::Candidate;
             raw.raft.become_leader();
         }
@@ -267,20 +274,22 @@ impl Image {
         raw.raft.state = self.soft_state.role.to_raft();
     }
 
-    /// Makes raft-rs issue one `Ready` for each outstanding `Ready` of the image. An additional first `Ready`, whose content
-    /// the original machine has already handled, is discarded.
+    /// Makes raft-rs issue one `Ready` for each outstanding `Ready` of the image.
+    ///
+    /// `next_index` is the index after the last entry of the log.
     fn recreate_readies(&self, raw: &mut RawNode<Log>, next_index: u64) {
-        // The original machine has already returned the committed entries, in any number of parts.
-        raw.raft.set_max_committed_size_per_ready(u64::MAX);
+        // The original machine has handled the state and the committed entries, so discard them in one first `Ready`.
+        raw.raft.set_max_committed_size_per_ready(NO_LIMIT);
         let ready = raw.ready();
         raw.advance_append_async(ready);
         raw.raft.set_max_committed_size_per_ready(COMMITTED_BYTES_PER_READY);
         for last_entry in self.outstanding.last_entries() {
             let unstable = &mut raw.raft.raft_log.unstable;
             if let Some(Position { index, term }) = last_entry {
-                let entry =
+                // raft-rs remembers only the position of the last entry of a `Ready`.
+                let dummy_entry =
                     eraftpb::Entry { index: index.value(), term: term.value(), ..eraftpb::Entry::default() };
-                unstable.entries = vec![entry];
+                unstable.entries = vec![dummy_entry];
                 unstable.offset = index.value();
             }
             let ready = raw.ready();
@@ -299,7 +308,8 @@ impl Image {
             }
             // raft-rs has no setter for the uncommitted size, so it counts a dummy entry of that length.
             let data = vec![0; uncommitted_size.min(UNCOMMITTED_BYTES_MAX)].into();
-            raw.raft.maybe_increase_uncommitted_size(&[eraftpb::Entry { data, ..eraftpb::Entry::default() }]);
+            let dummy_entry = eraftpb::Entry { data, ..eraftpb::Entry::default() };
+            raw.raft.maybe_increase_uncommitted_size(&[dummy_entry]);
         }
         raw.raft.election_elapsed = election_elapsed;
         raw.raft.lead_transferee = match self.counters.lead_transferee {
@@ -309,17 +319,20 @@ impl Image {
         raw.raft.pending_conf_index = self.counters.pending_conf_index;
     }
 
-    fn set_tracker_and_reads(&self, raw: &mut RawNode<Log>) {
+    fn set_progress_tracker(&self, raw: &mut RawNode<Log>) {
         let in_flight_max = raw.raft.max_inflight;
         let tracker = raw.raft.mut_prs();
         tracker.reset_votes();
         for (node, granted) in &self.votes {
             tracker.record_vote(node.value(), *granted);
         }
-        for (node, image) in &self.progress {
+        for (node, progress_image) in &self.progress {
             let progress = tracker.get_mut(node.value()).expect("the log has the same members as the image");
-            image.write_to(progress, in_flight_max);
+            progress_image.write_to(progress, in_flight_max);
         }
+    }
+
+    fn set_pending_reads(&self, raw: &mut RawNode<Log>) {
         for PendingRead { context, index, confirmed_by } in &self.pending_reads {
             let mut request = eraftpb::Message::default();
             request.set_msg_type(MessageType::MsgReadIndex);
@@ -347,7 +360,7 @@ impl ProgressImage {
             pending_snapshot: progress.pending_snapshot,
             recent_active: progress.recent_active,
             committed: progress.committed_index,
-            in_flight: in_flight(progress),
+            in_flight: in_flight_last_indexes(progress),
         }
     }
 
@@ -373,11 +386,11 @@ impl ProgressImage {
 /// Returns the last index of each append in flight.
 ///
 /// raft-rs does not expose them. So this frees a copy of its window index by index, and notes where the window shrinks.
-fn in_flight(progress: &raft::Progress) -> Vec<u64> {
+fn in_flight_last_indexes(progress: &raft::Progress) -> Vec<u64> {
     let mut window = progress.ins.clone();
     let mut last_indexes = Vec::with_capacity(window.count());
-    // Stop early: if nothing is in flight, this range can be the whole log.
     for index in progress.matched..progress.next_idx {
+        // Stop early, because the range can span the whole log while nothing is in flight.
         if window.count() == 0 {
             break;
         }

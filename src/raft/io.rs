@@ -19,7 +19,7 @@ pub struct ReadyNumber(pub(super) u64);
 
 #[cfg(test)]
 impl ReadyNumber {
-    /// Makes a number that raft-rs never returned, for tests of the gate.
+    /// Makes an arbitrary number, for tests that run without raft-rs.
     pub(crate) fn for_tests(number: u64) -> ReadyNumber {
         ReadyNumber(number)
     }
@@ -90,7 +90,7 @@ pub enum Input {
     },
     /// Appends these client commands, in order.
     Propose(Vec<Proposal>),
-    /// Appends an internal entry, for which no client waits.
+    /// Proposes an internal command, for which no client waits. No output reports whether it was appended.
     ///
     /// The entry is silently dropped if this node is not the leader or is [busy](Decline::Busy).
     Note(Bytes),
@@ -180,19 +180,19 @@ pub enum Output {
         /// Reason for the rejection.
         reason: Decline,
     },
-    /// Reads that arrived before this round began may be served by any node that has applied `index`.
+    /// A read index round is confirmed. Any node that has applied `index` may serve the reads that arrived before it.
     ReadAt {
         /// Number of the round.
         round: u64,
         /// Commit index of the leader when the round began.
         index: LogIndex,
     },
-    /// This round will not be confirmed, because this node is not the leader, or a new round has replaced it.
+    /// A read index round is aborted, because this node is not the leader, or a new round has replaced it.
     ReadLost {
         /// Number of the round.
         round: u64,
     },
-    /// The role, the term or the known leader changed.
+    /// The soft state changed: the role, the term or the known leader.
     #[doc(alias("RoleChanged", "LeaderChanged"))]
     Standing(SoftState),
     /// A membership change was applied. The value is the new membership.
@@ -254,7 +254,7 @@ impl SoftState {
     }
 }
 
-/// Progress of a node's log. All indexes are inclusive.
+/// How far a node's log is appended, persisted, committed and applied. All indexes are inclusive.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Indexes {
     /// Last entry in memory.

@@ -6,8 +6,8 @@
 //! may be ahead of the disk, but never behind it.
 //!
 //! A follower can be a million entries behind. When it answers, raft-rs sends as many appends as may be in
-//! flight, all in the same step. So the appends of one step are limited to [`SENT_ENTRIES_PER_STEP`] and
-//! [`SENT_BYTES_PER_STEP`]. When the follower answers one of them, raft-rs continues from there.
+//! flight, all in one *step*: the handling of one input or timeout. So the appends of a step are limited to
+//! [`SENT_ENTRIES_PER_STEP`] and [`SENT_BYTES_PER_STEP`]. raft-rs sends more when the follower answers again.
 
 use core::cell::Cell;
 
@@ -24,6 +24,12 @@ use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::knobs::Knob;
 use crate::base::primitives::{to_u64, to_usize};
 
+/// The bootstrap position: the position before the first entry of every cluster. No entry exists for it.
+///
+/// A cluster starts at index 1 and term 1, not 0, because raft-rs reads two zeros as "nothing". It could not
+/// distinguish a member of a new cluster from a node that has not joined yet.
+pub const BIRTH: Position = Position { index: LogIndex::new(1), term: Term::new(1) };
+
 /// Highest index that a peer may send or a snapshot may have. No log reaches it, and no arithmetic with it overflows.
 pub(super) const INDEX_MAX: u64 = 1 << 60;
 /// Maximum number of entries that appends read in one step. With many followers it can be exceeded.
@@ -32,33 +38,33 @@ const SENT_ENTRIES_PER_STEP: usize = 4096;
 const SENT_BYTES_PER_STEP: u64 = 4 * 1024 * 1024;
 /// Number of entries that each follower still gets after the limit of a step is reached.
 const ENTRIES_PER_FOLLOWER_MIN: usize = 16;
-/// Number of the last entries among which the last command is looked for.
+/// Number of entries at the end of the log that [`Log::last_command`] searches.
 const COMMAND_SEARCH_ENTRIES: usize = 16;
 
-/// What appends have read from the log in this step. It has no meaning between two steps, so images do not
-/// contain it.
+/// How much raft-rs has read from the log for appends in this step. Each step resets it, so images omit it.
 #[derive(Clone, Debug, Default)]
 struct ReadUsage {
-    entries: Cell<usize>,
+    entry_count: Cell<usize>,
     bytes: Cell<u64>,
-    /// Index at which the last append ended. The next append to the same follower begins there.
+    /// Index after the last entry that was read. The next append to the same follower begins there.
     next_index: Cell<u64>,
 }
 
 impl ReadUsage {
-    fn is_exhausted(&self) -> bool {
-        self.entries.get() >= Knob::SentPerStep.or(SENT_ENTRIES_PER_STEP)
-            || self.bytes.get() >= SENT_BYTES_PER_STEP
+    fn has_reached_limit(&self) -> bool {
+        // The simulator may lower the limit.
+        let entries_max = Knob::SentPerStep.or(SENT_ENTRIES_PER_STEP);
+        self.entry_count.get() >= entries_max || self.bytes.get() >= SENT_BYTES_PER_STEP
     }
 
     fn record(&self, entry_count: usize, bytes: u64, next_index: u64) {
-        self.entries.set(self.entries.get().saturating_add(entry_count));
+        self.entry_count.set(self.entry_count.get().saturating_add(entry_count));
         self.bytes.set(self.bytes.get().saturating_add(bytes));
         self.next_index.set(next_index);
     }
 }
 
-/// The usage is no part of the state, so it must not make two logs differ.
+/// The usage is not part of the state, so it must not make two logs differ.
 impl PartialEq for ReadUsage {
     fn eq(&self, _: &ReadUsage) -> bool {
         true
@@ -96,12 +102,13 @@ impl Log {
         entries: Vec<Entry>,
     ) -> Result<Log, RecoveryError> {
         if snapshot.at.index.value() > INDEX_MAX {
+            // No log can lead to such an index, so it counts as a gap from the bootstrap position.
             return Err(RecoveryError::Gap { after: BIRTH, found: snapshot.at });
         }
         let mut last_position = snapshot.at;
         for entry in &entries {
-            if entry.at.index.value() != last_position.index.value() + 1 || entry.at.term < last_position.term
-            {
+            let has_next_index = entry.at.index.value() == last_position.index.value() + 1;
+            if !has_next_index || entry.at.term < last_position.term {
                 return Err(RecoveryError::Gap { after: last_position, found: entry.at });
             }
             last_position = entry.at;
@@ -115,15 +122,16 @@ impl Log {
         if hard_state.term < last_position.term {
             return Err(RecoveryError::TermBelowLog { term: hard_state.term, last: last_position.term });
         }
-        let Snapshot { at, membership, .. } = snapshot;
+        let Snapshot { at: snapshot_at, membership, .. } = snapshot;
         let snapshot_membership = membership.clone();
-        let commit = hard_state.commit.max(at.index);
+        // A snapshot contains only committed entries, even if the stored commit index is older.
+        let commit = hard_state.commit.max(snapshot_at.index);
         let hard_state = HardState { commit, ..hard_state };
         let read_usage = ReadUsage::default();
         let entries = entries.into_iter().map(Entry::into_raft).collect();
         Ok(Log {
-            start: at,
-            snapshot_at: at,
+            start: snapshot_at,
+            snapshot_at,
             membership,
             snapshot_membership,
             hard_state,
@@ -158,14 +166,15 @@ impl Log {
     /// Removes the entries up to `last_index` from memory.
     pub(super) fn compact(&mut self, last_index: LogIndex) {
         assert!(last_index <= self.snapshot_at.index, "only entries that a snapshot contains are removed");
-        let count = last_index.value().saturating_sub(self.start.index.value());
-        let count = to_usize(count).min(self.entries.len());
-        if count == 0 {
+        let requested_count = last_index.value().saturating_sub(self.start.index.value());
+        let removed_count = to_usize(requested_count).min(self.entries.len());
+        if removed_count == 0 {
             return;
         }
-        let Some(last) = self.entries.get(count - 1) else { return };
-        self.start = Position { index: LogIndex::new(last.index), term: Term::new(last.term) };
-        self.entries.remove_prefix(count);
+        let Some(last_removed) = self.entries.get(removed_count - 1) else { return };
+        self.start =
+            Position { index: LogIndex::new(last_removed.index), term: Term::new(last_removed.term) };
+        self.entries.remove_prefix(removed_count);
     }
 
     /// Returns how many of the last `count_max` entries up to `last_index` fit into `bytes_max`.
@@ -192,10 +201,10 @@ impl Log {
         self.membership = membership;
     }
 
-    /// Appends entries, and replaces those from the index of the first one on.
+    /// Appends entries. They replace all entries at or after the index of the first one.
     ///
-    /// When this node proposes a membership change, raft-rs also stores its own encoding in the entry. The conversion through
-    /// [`Entry`] drops that encoding, so that the entry has the same size before and after a restart.
+    /// Takes [`Entry`] and not the type of raft-rs, which on the proposing node has a second encoding of a membership
+    /// change. Without that encoding, an entry has the same size before and after a restart.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         let kept_count = self.offset_of(first.at.index.value()).expect("raft-rs never rewrites a snapshot");
@@ -206,7 +215,7 @@ impl Log {
         }
     }
 
-    /// Copies the entries in `from..=to` that are in memory, up to `entries_max` entries and `bytes_max`.
+    /// Copies the entries in `first_index..=last_index` that are in memory, up to `entries_max` and `bytes_max`.
     ///
     /// The first entry is returned whatever its size.
     pub(super) fn read(
@@ -216,16 +225,11 @@ impl Log {
         entries_max: usize,
         bytes_max: usize,
     ) -> Vec<Entry> {
-        let start_offset = first_index.value().saturating_sub(self.first_entry_index());
-        let start_offset = to_usize(start_offset);
-        let entries_in_range = self
-            .entries
-            .iter_from(start_offset)
-            .take_while(|entry| entry.index <= last_index.value())
-            .take(entries_max);
+        let entries_in_range = self.range(first_index, last_index).take(entries_max);
         let mut total_bytes = 0_usize;
         let mut entries = Vec::new();
         for entry in entries_in_range.cloned().map(Entry::from_raft) {
+            // An empty entry counts as one byte, so that `bytes_max` also limits a run of them.
             total_bytes = total_bytes.saturating_add(entry.length().max(1));
             if !entries.is_empty() && total_bytes > bytes_max {
                 break;
@@ -235,18 +239,22 @@ impl Log {
         entries
     }
 
-    /// Returns the changes of the membership in `from..=to` that are in memory.
+    /// Returns the membership changes in `first_index..=last_index` that are in memory.
     pub(super) fn membership_changes(
         &self,
         first_index: LogIndex,
         last_index: LogIndex,
     ) -> impl Iterator<Item = Entry> {
+        self.range(first_index, last_index)
+            .filter(|entry| entry.get_entry_type() != eraftpb::EntryType::EntryNormal)
+            .cloned()
+            .map(Entry::from_raft)
+    }
+
+    /// Returns the entries in `first_index..=last_index` that are in memory.
+    fn range(&self, first_index: LogIndex, last_index: LogIndex) -> impl Iterator<Item = &eraftpb::Entry> {
         let start_offset = to_usize(first_index.value().saturating_sub(self.first_entry_index()));
-        let entries_in_range =
-            self.entries.iter_from(start_offset).take_while(move |entry| entry.index <= last_index.value());
-        let changes =
-            entries_in_range.filter(|entry| entry.get_entry_type() != eraftpb::EntryType::EntryNormal);
-        changes.cloned().map(Entry::from_raft)
+        self.entries.iter_from(start_offset).take_while(move |entry| entry.index <= last_index.value())
     }
 
     fn first_entry_index(&self) -> u64 {
@@ -282,19 +290,20 @@ impl Log {
         self.entries.bytes()
     }
 
-    /// Returns the last command, if it is among the last entries.
+    /// Returns the last non-empty command, if it is among the last [`COMMAND_SEARCH_ENTRIES`] entries.
     pub(super) fn last_command(&self) -> Option<Bytes> {
-        let mut recent_entries = (0..self.entries.len())
-            .rev()
-            .take(COMMAND_SEARCH_ENTRIES)
-            .filter_map(|offset| self.entries.get(offset));
-        let is_command = |entry: &&eraftpb::Entry| {
-            entry.get_entry_type() == eraftpb::EntryType::EntryNormal && !entry.data.is_empty()
-        };
-        recent_entries.find(is_command).map(|entry| field_to_bytes(entry.data.clone()))
+        for offset in (0..self.entries.len()).rev().take(COMMAND_SEARCH_ENTRIES) {
+            if let Some(entry) = self.entries.get(offset)
+                && entry.get_entry_type() == eraftpb::EntryType::EntryNormal
+                && !entry.data.is_empty()
+            {
+                return Some(field_to_bytes(entry.data.clone()));
+            }
+        }
+        None
     }
 
-    /// Returns the index of the last entry.
+    /// Returns the index of the last entry, or that of `start` if no entry is in memory.
     pub(super) fn last_entry_index(&self) -> u64 {
         self.entries.back().map_or(self.start.index.value(), |entry| entry.index)
     }
@@ -306,7 +315,8 @@ impl Log {
 
     /// Returns the offset of an index in `entries`, or `None` if it is before the first entry.
     fn offset_of(&self, index: u64) -> Option<usize> {
-        usize::try_from(index.checked_sub(self.first_entry_index())?).ok()
+        let offset = index.checked_sub(self.first_entry_index())?;
+        usize::try_from(offset).ok()
     }
 }
 
@@ -333,30 +343,34 @@ impl Storage for Log {
         if end_offset > self.entries.len() {
             return Err(StorageError::Unavailable.into());
         }
-        // raft-rs accepts "temporarily unavailable" only when it reads entries for an append.
-        let is_append = context.can_async();
-        let is_exhausted = is_append && self.read_usage.is_exhausted();
+        // raft-rs sets `can_async` only when it reads for an append. Only then does it accept "temporarily unavailable".
+        let is_for_append = context.can_async();
+        let is_throttled = is_for_append && self.read_usage.has_reached_limit();
+        // Past the limit, the follower that was just served gets nothing more. The others get one short append each.
         let continues_last_append = low == self.read_usage.next_index.get();
-        if is_exhausted && continues_last_append {
+        if is_throttled && continues_last_append {
             return Err(StorageError::LogTemporarilyUnavailable.into());
         }
-        let entries_max = if is_exhausted { ENTRIES_PER_FOLLOWER_MIN } else { usize::MAX };
-        let entry_count = end_offset.saturating_sub(start_offset).min(entries_max);
-        let bytes_max = max_size.into().unwrap_or(u64::MAX);
+        let mut entry_count = end_offset.saturating_sub(start_offset);
+        if is_throttled {
+            entry_count = entry_count.min(ENTRIES_PER_FOLLOWER_MIN);
+        }
+        let bytes_max = max_size.into().unwrap_or(raft::NO_LIMIT);
         let mut entries = Vec::new();
         let mut bytes = 0_u64;
         for entry in self.entries.iter_from(start_offset).take(entry_count) {
             entries.push(entry.clone());
             // An approximate size, to stop early. `limit_size` below applies the exact one.
-            let length = raft::util::entry_approximate_size(entry);
-            bytes = bytes.saturating_add(to_u64(length));
+            let entry_bytes = raft::util::entry_approximate_size(entry);
+            bytes = bytes.saturating_add(to_u64(entry_bytes));
             if bytes > bytes_max {
                 break;
             }
         }
         raft::util::limit_size(&mut entries, Some(bytes_max));
-        if is_append {
-            self.read_usage.record(entries.len(), bytes, entries.last().map_or(low, |last| last.index + 1));
+        if is_for_append {
+            let next_index = entries.last().map_or(low, |last| last.index + 1);
+            self.read_usage.record(entries.len(), bytes, next_index);
         }
         Ok(entries)
     }
@@ -391,12 +405,6 @@ impl Storage for Log {
         Ok(snapshot)
     }
 }
-
-/// Position before the first entry of every cluster. No message ever carries an entry for it.
-///
-/// A cluster starts at index 1 and term 1, not 0, because raft-rs reads two zeros as "nothing". It could not
-/// distinguish a member of a new cluster from a node that has not joined yet.
-pub const BIRTH: Position = Position { index: LogIndex::new(1), term: Term::new(1) };
 
 impl Recovered {
     /// Checks that the state is consistent, that is, that a correct node with this ID could have written it.

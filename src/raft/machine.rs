@@ -1,4 +1,6 @@
 //! [`Raft`]: the state of one member, and the handling of its inputs and timeouts.
+//!
+//! A *step* is the handling of one input or timeout, together with the polling of its outputs.
 
 use core::fmt;
 use core::time::Duration;
@@ -32,8 +34,8 @@ use crate::base::rng::Seed;
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 
-/// Maximum number of committed entries that a node may have yet to apply when it takes over the leadership. raft-rs reads
-/// them all in one step before it campaigns, and the node could not serve before it has applied them.
+/// Maximum number of committed but unapplied entries with which a node accepts a leadership transfer. raft-rs reads
+/// them all in one step before it campaigns, and the node could not serve until it has applied them.
 pub(super) const TRANSFEREE_BACKLOG_MAX: u64 = 100_000;
 
 /// One member of a Raft group, as a sans-IO [`Machine`].
@@ -43,18 +45,19 @@ pub(super) const TRANSFEREE_BACKLOG_MAX: u64 = 100_000;
 /// # Duties of a driver
 ///
 /// `Raft` provides only elections and log replication. Prefer `NodeMachine`, because bootstrap, snapshot transfer,
-/// sessions and the durability gate are not part of `Raft`. If you drive it directly:
+/// sessions and holding messages back until writes are durable are not part of `Raft`. If you drive it directly:
 ///
 /// - Start every member of a new group from the same snapshot at index 1 and term 1, with a `HardState` whose term and
 ///   commit index are 1. `HardState::default()` fails with `RecoveryError::TermBelowLog`.
 /// - Give each member of a group a different seed, and each start a different `BootId`.
 /// - Write each `Persist` in order, sync it, and then pass `Persisted` with its number.
-/// - **Hold each `Send` with `after: Some(n)` until the write `n` and all earlier writes are durable.** The gate is
-///   private to the node, so you must enforce this yourself. Otherwise a crash can lose committed entries or elect two
-///   leaders.
+/// - **Hold each `Send` with `after: Some(n)` until the write `n` and all earlier writes are durable.**
+///   Otherwise a crash can lose committed entries or elect two leaders.
 /// - Apply the entries of each `Commit`, and then pass `Applied`.
 pub struct Raft {
+    /// The raft-rs node, which implements the algorithm.
     pub(super) raw: RawNode<Log>,
+    /// Delivers ticks to raft-rs, and draws its election timeouts.
     pub(super) clock: ElectionClock,
     /// Time of the last input or timeout.
     pub(super) now: Instant,
@@ -75,29 +78,29 @@ pub struct Raft {
     pub(super) promise: Promise,
     /// Snapshot that raft-rs has accepted, but has not returned in a `Ready` yet.
     pub(super) installing_snapshot: Option<Snapshot>,
-    /// Write that makes the installation of a snapshot durable. `None` if none is in flight.
+    /// Write of the record that names an installed snapshot as the current one, until it is durable.
     pub(super) pending_snapshot_record: Option<PendingSnapshotRecord>,
-    /// Committed changes of the membership that the state machine has not reached yet.
+    /// Committed membership changes that are not applied yet, each with the position of its entry.
     pub(super) unapplied_changes: VecDeque<(Position, Change)>,
-    /// Whether this step has reached its limit of work and left committed entries to the next one, which is due at once.
+    /// Whether this step has reached its limit of apply work, with committed entries left. The next step is due at once.
     pub(super) has_yielded: bool,
     /// Work that this step has done for committed entries: 1 for each entry, plus the work that the caller has reported.
     pub(super) apply_work_in_step: usize,
     /// Committed entries that raft-rs has returned, and that are still to be output. They share their content with the
     /// log.
     pub(super) committed_queue: VecDeque<Entry>,
-    /// Index of the last committed entry that raft-rs has returned in a `Ready`.
+    /// Index of the last committed entry that raft-rs has returned in a `Ready`. Entries up to it may be applied.
     pub(super) applicable_index: u64,
     /// Whether the caller reads committed entries from the log at its own pace, instead of getting them as outputs.
     pub(super) caller_reads_entries: bool,
     /// Number of rejected messages, by reason.
     pub(super) refusals: BTreeMap<Refusal, u64>,
-    /// For each follower, the time at which this leader sent its last periodic heartbeat before that follower's latest response.
+    /// For each follower, the send time of the latest periodic heartbeat after which it has responded.
     pub(super) answered_heartbeat_at: SortedMap<NodeId, Instant>,
-    /// For each follower, the index of an unanswered [barrier](super::resend): an empty append that was sent after appends
-    /// that the follower will reject. Rejections below that index are outdated.
+    /// For each follower, the index of an unanswered [barrier](super::resend): an empty append that follows appends
+    /// which the follower will reject. Rejections below that index are outdated.
     pub(super) append_barriers: SortedMap<NodeId, LogIndex>,
-    /// Progress of telling the followers the commit index when no append carries it.
+    /// State of the broadcast of the commit index, which is needed when no append carries it.
     pub(super) announcement: Announcement,
 }
 
@@ -144,7 +147,7 @@ impl Raft {
             pending_vote_write: None,
             pending_append_write: None,
             outstanding: OutstandingReadies::default(),
-            reads: ReadRounds::start(id, boot),
+            reads: ReadRounds::new(id, boot),
             promise: Promise::expired(timing.election_timeout.start),
             installing_snapshot: None,
             pending_snapshot_record: None,
@@ -191,7 +194,7 @@ impl Raft {
         }
     }
 
-    /// Returns the first index of the in-memory log, even if the log is empty.
+    /// Returns the index of the first entry in memory. If there is none, returns the index that the next entry will get.
     #[must_use]
     pub fn first_entry(&self) -> LogIndex {
         self.raw.store().start().index.next()
@@ -200,7 +203,8 @@ impl Raft {
     /// Returns up to `entries_max` committed entries from the in-memory log, starting at index `from`.
     #[must_use]
     pub fn committed_entries(&self, from: LogIndex, entries_max: usize) -> Vec<Entry> {
-        self.committed_entries_within(from, entries_max, usize::MAX)
+        let bytes_max = usize::MAX;
+        self.committed_entries_within(from, entries_max, bytes_max)
     }
 
     /// Like [`Raft::committed_entries`], but returns at most `bytes_max` bytes, unless the first entry alone is larger.
@@ -230,10 +234,10 @@ impl Raft {
         self.raw.store().bytes()
     }
 
-    /// Returns how many of the last `count` entries up to `end` fit into `bytes_max` of memory.
+    /// Returns how many of the last `count_max` entries up to `last_index` fit into `bytes_max` of memory.
     #[must_use]
-    pub fn entries_fitting(&self, end: LogIndex, count: u64, bytes_max: u64) -> u64 {
-        self.raw.store().count_fitting(end, count, bytes_max)
+    pub fn entries_fitting(&self, last_index: LogIndex, count_max: u64, bytes_max: u64) -> u64 {
+        self.raw.store().count_fitting(last_index, count_max, bytes_max)
     }
 
     /// Returns the number of rejected messages, by reason.
@@ -258,8 +262,11 @@ impl Raft {
         assert!(commit <= last, "commit {commit} is past the end of the log {last}");
         assert!(raft_log.last_term() <= self.raw.raft.term, "the log is ahead of the term");
         let is_leader = self.soft_state.role == Role::Leader;
-        let names_itself = self.soft_state.leader.map(NodeId::value) == Some(self.raw.raft.id);
-        assert_eq!(is_leader, names_itself, "a node leads exactly when it names itself as the leader");
+        let reports_itself_as_leader = self.soft_state.leader == Some(self.id());
+        assert_eq!(
+            is_leader, reports_itself_as_leader,
+            "a node leads exactly when it names itself as the leader"
+        );
     }
 
     fn handle_message(&mut self, from: NodeId, message: Message) {
@@ -288,13 +295,15 @@ impl Raft {
 
     /// Raises this node's term by the largest allowed jump, after a message whose term was too far ahead.
     ///
-    /// So a member that is far ahead is not cut off for ever, even if it is a leader whose admission this node has missed.
+    /// Repeated jumps let this node catch up with the sender, which would otherwise be excluded forever. The sender must
+    /// be a member, or a leader that may have joined in entries that this node lacks.
     fn raise_term_toward(&mut self, from: NodeId, message: &Message) {
         let may_be_unknown_leader =
             matches!(message.body, Body::Heartbeat { .. }) && !self.membership().removed().contains(&from);
         if self.membership().contains(from) || may_be_unknown_leader {
             let raised_term = self.raw.raft.term.saturating_add(guard::TERM_JUMP_MAX);
-            self.raw.raft.become_follower(raised_term, raft::INVALID_ID);
+            let no_leader = raft::INVALID_ID;
+            self.raw.raft.become_follower(raised_term, no_leader);
         }
     }
 
@@ -315,14 +324,14 @@ impl Raft {
     /// Entries that no `Ready` has returned yet are not durable.
     fn is_log_durable(&self) -> bool {
         let raft_log = &self.raw.raft.raft_log;
-        let has_no_unstable_data =
-            raft_log.unstable_entries().is_empty() && raft_log.unstable_snapshot().is_none();
-        let has_no_write_in_flight =
-            self.pending_append_write.is_none() && self.pending_snapshot_record.is_none();
-        has_no_write_in_flight && has_no_unstable_data && raft_log.persisted == raft_log.last_index()
+        let has_unstable_data =
+            !raft_log.unstable_entries().is_empty() || raft_log.unstable_snapshot().is_some();
+        let has_write_in_flight =
+            self.pending_append_write.is_some() || self.pending_snapshot_record.is_some();
+        !has_write_in_flight && !has_unstable_data && raft_log.persisted == raft_log.last_index()
     }
 
-    /// Counts a message that the caller has rejected, and reports it as [`Output::Refused`].
+    /// Counts a message that this machine or its caller has rejected, and reports it as [`Output::Refused`].
     pub fn count_refusal(&mut self, from: NodeId, refusal: Refusal) {
         *self.refusals.entry(refusal).or_default() += 1;
         self.outputs.push_back(Output::Refused { from, refusal });
@@ -347,7 +356,7 @@ impl Raft {
         self.outputs.push_back(output);
     }
 
-    /// Appends commands in one step, because each step sends an append to every follower.
+    /// Proposes all commands in one message, because raft-rs sends an append to every follower for each such message.
     fn propose(&mut self, commands: impl Iterator<Item = Bytes>) -> raft::Result<()> {
         let mut message = eraftpb::Message::default();
         message.set_msg_type(MessageType::MsgPropose);
@@ -383,15 +392,16 @@ impl Raft {
         self.announcement.update(self.now, &self.raw.raft);
     }
 
-    fn handle_persisted(&mut self, number: ReadyNumber) {
-        let raft_rs_number = self.outstanding.mark_durable(number);
+    fn handle_persisted(&mut self, last_durable: ReadyNumber) {
+        let raft_rs_number = self.outstanding.mark_durable(last_durable);
         self.raw.on_persist_ready(raft_rs_number);
-        self.pending_vote_write.take_if(|ready| *ready <= number);
+        // Forget each pending write that is now durable.
+        self.pending_vote_write.take_if(|ready| *ready <= last_durable);
+        self.pending_append_write.take_if(|ready| *ready <= last_durable);
+        self.pending_snapshot_record.take_if(|pending| pending.ready <= last_durable);
         if self.pending_vote_write.is_none() {
             self.clock.on_vote_durable(self.now);
         }
-        self.pending_append_write.take_if(|ready| *ready <= number);
-        self.pending_snapshot_record.take_if(|pending| pending.ready <= number);
     }
 
     fn set_time(&mut self, now: Instant) {
@@ -426,15 +436,19 @@ impl Raft {
         }
     }
 
-    /// Handles a timeout. A learner, or a voter that may not lead, forgets a silent leader instead of campaigning.
+    /// Handles a timeout: delivers the ticks that are due.
+    ///
+    /// At its election timeout, an *eligible* node campaigns, possibly after a delay. Any other node, such as a learner
+    /// or a voter for which `may_lead` is false, only forgets its leader.
     pub(crate) fn advance_clock(&mut self, now: Instant, may_lead: bool) {
         self.set_time(now);
         self.raw.mut_store().begin_step();
-        let has_yielded = core::mem::take(&mut self.has_yielded);
-        let must_wait =
-            self.promise.is_active(now) || self.clock.is_election_waiting_for_sync(now, &self.raw);
+        let has_entries_to_output = core::mem::take(&mut self.has_yielded);
+        let must_delay_campaign = self.promise.is_active(now)
+            || self.clock.is_election_waiting_for_sync(now, &self.raw)
+            || has_entries_to_output;
         let is_eligible = may_lead && self.raw.raft.promotable() && !self.has_large_apply_backlog();
-        let may_campaign = is_eligible && !has_yielded && !must_wait;
+        let may_campaign = is_eligible && !must_delay_campaign;
         self.apply_work_in_step = 0;
         let has_skipped_campaign = self.clock.deliver_ticks(now, &mut self.raw, may_campaign);
         if has_skipped_campaign && !is_eligible {
@@ -449,7 +463,7 @@ impl Raft {
         let is_first_announcement = !self.announcement.has_informed_any_follower();
         let has_sent = self.announcement.send_if_due(&mut self.raw.raft);
         if has_sent && is_first_announcement {
-            // The announcement consists of heartbeats, so it begins a new round of them.
+            // The commit index is sent in heartbeats, so this begins a new heartbeat round.
             self.clock.heartbeat_round = HeartbeatRound::default();
         }
         has_sent
@@ -462,13 +476,13 @@ impl Raft {
         }
     }
 
-    /// Shortens the first election timeout of an initial voter.
+    /// Shortens the first election timeout of an initial voter to at most `delay`.
     pub(crate) fn campaign_after(&mut self, delay: Duration) {
         self.clock.shorten_timeout(&mut self.raw, delay);
     }
 
-    /// Makes a new promise not to vote, because the node's previous process may have made one that still holds. Must be called
-    /// when a member has restarted.
+    /// Makes a new promise not to vote. Must be called after a restart, because a promise that the previous process
+    /// made may not have expired yet.
     pub(crate) fn keep_earlier_promises(&mut self) {
         self.promise.renew(self.now);
     }
@@ -509,6 +523,7 @@ impl Machine for Raft {
     fn poll(&mut self) -> Option<Output> {
         if self.outputs.is_empty() {
             self.has_yielded = self.has_yielded || self.must_yield();
+            // After a yield, committed entries wait for the next step, but writes and messages do not.
             if !self.has_yielded && !self.committed_queue.is_empty() {
                 self.output_committed();
             } else if !self.has_yielded || self.has_urgent_output() {

@@ -1,12 +1,14 @@
 //! Messages between Raft nodes, as types of this crate.
 //!
-//! Bytes from a peer never reach the protobuf parser of `raft`. A frame is decoded into these types, checked by
+//! Bytes from a peer never reach the protobuf parser of raft-rs. A frame is decoded into these types, checked by
 //! [`guard`](super::guard), and only then converted for raft-rs. A peer cannot send what has no variant here:
 //! forwarded proposals, reads, and the messages that raft-rs sends to itself. A snapshot is streamed
 //! separately, and reaches raft-rs only after it was received and restored.
 //!
-//! A message names its receiver, because `raft` does not check it. Its sender is the node that the certificate
-//! names, never a field.
+//! A message names its receiver, so that a misrouted message can be rejected. It has no field for its sender, which is
+//! taken from the peer's TLS certificate.
+//!
+//! Fields with user data are serialized through [`payload`], so that a flight recording can redact them.
 
 use bytes::{Bytes, BytesMut};
 use raft::eraftpb;
@@ -17,6 +19,13 @@ use super::membership::{Change, Membership};
 use super::payload::{bytes_to_field, field_to_bytes};
 use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::payload;
+
+/// Context that raft-rs writes into the vote requests of a leadership transfer.
+const CAMPAIGN_TRANSFER: &[u8] = b"CampaignTransfer";
+/// Maximum length of an encoded entry without its content, in bytes.
+const ENTRY_HEADER_BYTES_MAX: usize = 24;
+/// Length of the heartbeat context that identifies a read index round, in bytes.
+pub(super) const READ_CONTEXT_BYTES: usize = 24;
 
 /// A Raft message.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -141,7 +150,7 @@ pub enum Body {
     TimeoutNow,
 }
 
-/// Content of a vote request or pre-vote request.
+/// A vote request or pre-vote request: the arguments of RequestVote (Raft Fig. 2).
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[doc(alias = "VoteRequest")]
 pub struct Ballot {
@@ -153,7 +162,7 @@ pub struct Ballot {
     pub transfer: bool,
 }
 
-/// Answer of a voter to a vote request or pre-vote request.
+/// A voter's response to a vote request or pre-vote request: the results of RequestVote (Raft Fig. 2).
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[doc(alias = "VoteResponse")]
 pub struct Verdict {
@@ -162,9 +171,6 @@ pub struct Verdict {
     /// Last entry that the voter knows to be committed.
     pub commit: Position,
 }
-
-/// Context that raft-rs writes into a vote request after a transfer of leadership.
-const CAMPAIGN_TRANSFER: &[u8] = b"CampaignTransfer";
 
 impl Message {
     /// Converts a message of raft-rs.
@@ -197,20 +203,20 @@ impl Body {
     fn from_raft(mut message: eraftpb::Message) -> Body {
         let commit = LogIndex::new(message.commit);
         let index = LogIndex::new(message.index);
-        let position = Position { index, term: Term::new(message.log_term) };
+        let log_term = Term::new(message.log_term);
         let context = field_to_bytes(message.take_context());
         match message.get_msg_type() {
             MessageType::MsgAppend => {
                 let entries = message.take_entries().into_iter().map(Entry::from_raft).collect();
-                Body::Append { previous: position, commit, entries }
+                Body::Append { previous: Position { index, term: log_term }, commit, entries }
             }
             MessageType::MsgAppendResponse if message.reject => {
-                let hint = Position { index: LogIndex::new(message.reject_hint), term: position.term };
+                let hint = Position { index: LogIndex::new(message.reject_hint), term: log_term };
                 Body::AppendRejected { index, hint, commit }
             }
             MessageType::MsgAppendResponse => Body::AppendAccepted { index, commit },
-            MessageType::MsgRequestVote => Body::Vote(Ballot::from_raft(&message, position, &context)),
-            MessageType::MsgRequestPreVote => Body::PreVote(Ballot::from_raft(&message, position, &context)),
+            MessageType::MsgRequestVote => Body::Vote(Ballot::from_raft(&message, &context)),
+            MessageType::MsgRequestPreVote => Body::PreVote(Ballot::from_raft(&message, &context)),
             MessageType::MsgRequestVoteResponse => Body::VoteResponse(Verdict::from_raft(&message)),
             MessageType::MsgRequestPreVoteResponse => Body::PreVoteResponse(Verdict::from_raft(&message)),
             MessageType::MsgHeartbeat => Body::Heartbeat { commit, context },
@@ -252,13 +258,13 @@ impl Body {
                 message.log_term = hint.term.value();
                 message.commit = commit.value();
             }
-            Body::Vote(ballot) => ballot.into_raft(&mut message, MessageType::MsgRequestVote),
-            Body::PreVote(ballot) => ballot.into_raft(&mut message, MessageType::MsgRequestPreVote),
+            Body::Vote(ballot) => ballot.write_to(&mut message, MessageType::MsgRequestVote),
+            Body::PreVote(ballot) => ballot.write_to(&mut message, MessageType::MsgRequestPreVote),
             Body::VoteResponse(verdict) => {
-                verdict.into_raft(&mut message, MessageType::MsgRequestVoteResponse);
+                verdict.write_to(&mut message, MessageType::MsgRequestVoteResponse);
             }
             Body::PreVoteResponse(verdict) => {
-                verdict.into_raft(&mut message, MessageType::MsgRequestPreVoteResponse);
+                verdict.write_to(&mut message, MessageType::MsgRequestPreVoteResponse);
             }
             Body::Heartbeat { commit, context } => {
                 message.set_msg_type(MessageType::MsgHeartbeat);
@@ -277,12 +283,13 @@ impl Body {
 }
 
 impl Ballot {
-    fn from_raft(message: &eraftpb::Message, last: Position, context: &[u8]) -> Ballot {
+    fn from_raft(message: &eraftpb::Message, context: &[u8]) -> Ballot {
+        let last = Position { index: LogIndex::new(message.index), term: Term::new(message.log_term) };
         Ballot { last, commit: commit_position(message), transfer: context == CAMPAIGN_TRANSFER }
     }
 
-    fn into_raft(self, message: &mut eraftpb::Message, kind: MessageType) {
-        message.set_msg_type(kind);
+    fn write_to(self, message: &mut eraftpb::Message, message_type: MessageType) {
+        message.set_msg_type(message_type);
         message.index = self.last.index.value();
         message.log_term = self.last.term.value();
         message.commit = self.commit.index.value();
@@ -298,8 +305,8 @@ impl Verdict {
         Verdict { granted: !message.reject, commit: commit_position(message) }
     }
 
-    fn into_raft(self, message: &mut eraftpb::Message, kind: MessageType) {
-        message.set_msg_type(kind);
+    fn write_to(self, message: &mut eraftpb::Message, message_type: MessageType) {
+        message.set_msg_type(message_type);
         message.reject = !self.granted;
         message.commit = self.commit.index.value();
         message.commit_term = self.commit.term.value();
@@ -356,8 +363,10 @@ impl Entry {
 }
 
 impl Content {
-    /// Converts the content into an entry of raft-rs. A change is stored in `context`, in the format of this
-    /// crate: raft-rs reads the `data` of a change only when it is proposed.
+    /// Converts the content into an entry of raft-rs.
+    ///
+    /// A membership change is stored in `context`, in this crate's encoding. Its `data` stays empty, because raft-rs
+    /// reads that only while the change is proposed.
     pub(super) fn into_raft(self) -> eraftpb::Entry {
         let mut entry = eraftpb::Entry::default();
         match self {
@@ -371,7 +380,7 @@ impl Content {
     }
 }
 
-/// An [`Entry`] whose command is still a part of the encoded message.
+/// An [`Entry`] whose command borrows from the encoded message.
 #[derive(Deserialize)]
 struct EncodedEntry<'a> {
     at: Position,
@@ -387,26 +396,22 @@ enum EncodedContent<'a> {
 
 /// Decodes entries whose commands share one allocation.
 ///
-/// A follower keeps all of them in its log until a snapshot replaces them. Separate allocations would take more
-/// time to make, to share and to free, because they are scattered over the memory.
+/// A follower keeps all of them in its log until a snapshot replaces them. Separate allocations would be
+/// slower to make, to share and to free.
 fn decode_into_shared_buffer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Entry>, D::Error> {
-    let encoded = Vec::<EncodedEntry<'de>>::deserialize(deserializer)?;
-    let command_bytes = |entry: &EncodedEntry<'_>| match entry.content {
+    let encoded_entries = Vec::<EncodedEntry<'de>>::deserialize(deserializer)?;
+    let command_len = |entry: &EncodedEntry<'_>| match entry.content {
         EncodedContent::Command(command) => command.len(),
         EncodedContent::Change(_) => 0,
     };
-    let mut commands = BytesMut::with_capacity(encoded.iter().map(command_bytes).sum());
-    let decode = |EncodedEntry { at, content }| match content {
+    let mut buffer = BytesMut::with_capacity(encoded_entries.iter().map(command_len).sum());
+    let decode_entry = |EncodedEntry { at, content }| match content {
         EncodedContent::Command(command) => {
-            commands.extend_from_slice(command);
-            Entry::of_command(at, commands.split())
+            buffer.extend_from_slice(command);
+            // `split` takes the bytes just written, and leaves the spare capacity for the next commands.
+            Entry::of_command(at, buffer.split())
         }
         EncodedContent::Change(change) => Entry { at, content: Content::Change(change) },
     };
-    Ok(encoded.into_iter().map(decode).collect())
+    Ok(encoded_entries.into_iter().map(decode_entry).collect())
 }
-
-/// Maximum length of an encoded entry without its content, in bytes.
-const ENTRY_HEADER_BYTES_MAX: usize = 24;
-/// Length of a heartbeat context, in bytes.
-pub(super) const READ_CONTEXT_BYTES: usize = 24;

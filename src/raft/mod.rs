@@ -13,8 +13,9 @@
 //! all entries before it. A committed entry never changes: any two quorums intersect, and a voter rejects a candidate
 //! whose log is less up to date than its own, so every later leader has every committed entry.
 //!
-//! The algorithm itself comes from raft-rs, TiKV's `raft` crate. [`Raft`] wraps it in a [`Machine`](crate::base::machine::Machine) that is
-//! deterministic, writes to disk asynchronously, and validates every message before raft-rs sees it.
+//! The algorithm itself comes from raft-rs, TiKV's `raft` crate. [`Raft`] wraps it in a
+//! [`Machine`](crate::base::machine::Machine) that is deterministic, writes to disk asynchronously, and validates every
+//! message before raft-rs sees it. raft-rs returns its writes and messages in numbered batches, called `Ready`s.
 //!
 //! ```text
 //!  Message ─► guard ─► raft-rs ─► ready ─┬─► Persist(n)            (write to disk)
@@ -25,10 +26,10 @@
 //!
 //! # Invariants
 //!
-//! | Invariant | Enforced by |
+//! | Invariant | Enforced by (a module, or the caller) |
 //! |---|---|
-//! | A node votes once per term, even across restarts (Raft §5.2) | `Persist` before `Send`, ordered by the gate |
-//! | A follower acknowledges only durable entries (Raft §5.3) | `Persist` before `Send`, ordered by the gate |
+//! | A node votes once per term, even across restarts (Raft §5.2) | the caller: `Persist` before `Send` |
+//! | A follower acknowledges only durable entries (Raft §5.3) | the caller: `Persist` before `Send` |
 //! | A sole voter that elects itself sends nothing until its term is durable | `ready` |
 //! | A message that no correct peer can send never reaches raft-rs | `guard` |
 //! | The same seed and inputs produce the same outputs | `election` |

@@ -1,8 +1,8 @@
 //! `Ready`s of raft-rs that are not known to be durable, and their numbers.
 //!
-//! raft-rs stores for each `Ready` where its entries end, but offers no access to it. A machine that is
-//! restored from an image has a new raft-rs inside, which numbers its `Ready`s from 1 again. So this module
-//! keeps the same information as raft-rs, under numbers of its own.
+//! raft-rs stores for each `Ready` where its entries end, but offers no access to it. A machine that is restored from
+//! an [image](super::image) has a new raft-rs inside, which numbers its `Ready`s from 1 again. So this module keeps the
+//! same information as raft-rs, under a [`ReadyNumber`] that continues across a restore.
 
 use std::collections::VecDeque;
 
@@ -15,9 +15,9 @@ use crate::base::primitives::{to_u64, to_usize};
 /// The `Ready`s that raft-rs has returned and that are not known to be durable.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct OutstandingReadies {
-    /// Number of the last `Ready` in this crate.
+    /// [`ReadyNumber`] of the newest `Ready`.
     last_number: u64,
-    /// Number of the same `Ready` in raft-rs.
+    /// Number that raft-rs has given to the newest `Ready`.
     last_raft_number: u64,
     /// Position of the last entry of each `Ready`, oldest first. `None` if it has no entries.
     last_entries: VecDeque<Option<Position>>,
@@ -32,14 +32,15 @@ impl OutstandingReadies {
         ReadyNumber(self.last_number)
     }
 
-    /// Removes all `Ready`s up to `number`, which are durable.
+    /// Removes all `Ready`s up to and including `last_durable`.
     ///
-    /// Returns the number of that `Ready` in raft-rs, or 0 if it is older than all that raft-rs knows.
-    pub(super) fn mark_durable(&mut self, number: ReadyNumber) -> u64 {
-        let later_count = self.last_number.saturating_sub(number.0);
-        let remaining_count = to_usize(later_count);
-        self.last_entries.drain(..self.last_entries.len().saturating_sub(remaining_count));
-        self.last_raft_number.saturating_sub(later_count)
+    /// Returns the number that raft-rs has for `last_durable`. For a `Ready` that was already durable before a restore,
+    /// that can be 0, which raft-rs ignores.
+    pub(super) fn mark_durable(&mut self, last_durable: ReadyNumber) -> u64 {
+        let newer_count = self.last_number.saturating_sub(last_durable.0);
+        let durable_count = self.last_entries.len().saturating_sub(to_usize(newer_count));
+        self.last_entries.drain(..durable_count);
+        self.last_raft_number.saturating_sub(newer_count)
     }
 
     /// Returns the position of the last entry of each `Ready`, oldest first.
@@ -47,11 +48,12 @@ impl OutstandingReadies {
         self.last_entries.iter().copied()
     }
 
-    /// Returns the same `Ready`s as a restored raft-rs numbers them: it returns one `Ready` that is discarded, and then
-    /// these.
+    /// Returns a copy with the raft-rs numbers that these `Ready`s get when an image is restored.
     pub(super) fn renumbered_for_restore(&self) -> OutstandingReadies {
-        let count = to_u64(self.last_entries.len());
-        OutstandingReadies { last_raft_number: count.saturating_add(1), ..self.clone() }
+        let outstanding_count = to_u64(self.last_entries.len());
+        // A restore discards `Ready` 1 of the new raft-rs, so the outstanding ones are numbered from 2.
+        let last_raft_number = outstanding_count.saturating_add(1);
+        OutstandingReadies { last_raft_number, ..self.clone() }
     }
 }
 

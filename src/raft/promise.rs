@@ -10,11 +10,10 @@
 //! # The idea
 //!
 //! A voter that confirms a read promises to vote for no candidate for the shortest election timeout. While the
-//! promise holds, the guard drops vote requests, and this node does not campaign. The promise is not written to
-//! the disk. Instead, a member that restarts behaves as if it had made a promise at that moment.
+//! promise is active, the [guard](super::guard) drops vote requests, and this node does not campaign. The promise is
+//! not written to the disk. Instead, a member makes a new promise whenever it restarts.
 //!
-//! A campaign that the leader has requested itself is exempt (Raft thesis §3.10). The leader gives up its lease
-//! before it requests one.
+//! The election of a leadership transfer is exempt (Raft thesis §3.10), because the leader gives up its lease first.
 //!
 //! Every voter keeps its promises, whether it would use leases as a leader or not.
 
@@ -28,13 +27,13 @@ use crate::base::time::Instant;
 /// The latest promise of a voter.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct Promise {
-    /// Time for which a promise holds.
+    /// Time for which a promise is active.
     duration: Duration,
     expires_at: Instant,
 }
 
 impl Promise {
-    /// Returns the state of a voter that has made no promise. `shortest_election_timeout` is the shortest election timeout.
+    /// Returns the state of a voter that has made no promise.
     pub(super) fn expired(shortest_election_timeout: Duration) -> Promise {
         Promise { duration: shortest_election_timeout, expires_at: Instant::ORIGIN }
     }
@@ -49,11 +48,11 @@ impl Promise {
 
     /// Makes a promise if `message`, which the guard has accepted, asks this node to confirm a read.
     pub(super) fn renew_on_read_request(&mut self, now: Instant, own_term: u64, message: &Message) {
-        let is_current_term = message.term.value() >= own_term;
-        if let Body::Heartbeat { context, .. } = &message.body
-            && is_current_term
-            && !context.is_empty()
-        {
+        let Body::Heartbeat { context, .. } = &message.body else { return };
+        // The context of a heartbeat is the ID of the read to confirm.
+        let requests_read_confirmation = !context.is_empty();
+        let is_from_stale_leader = message.term.value() < own_term;
+        if requests_read_confirmation && !is_from_stale_leader {
             self.renew(now);
         }
     }

@@ -1,8 +1,9 @@
-//! Fewer heartbeats while the followers lack nothing.
+//! Fewer heartbeats while all followers are up to date.
 //!
-//! An election timeout spans many heartbeats, so that some may be lost. A heartbeat that every follower has answered was not
-//! lost, so the next one can wait for the *quiet interval*. The [announcement](super::announce) of a commit counts as one. While
-//! any follower owes an answer or lacks an entry, heartbeats have their configured interval.
+//! An election timeout spans many heartbeats, so that some may be lost. A heartbeat that every follower has answered
+//! was not lost, so the next one can wait for the longer *quiet interval*. The [broadcast](super::announce) of the
+//! commit index also counts as a heartbeat. While any follower has not answered or is behind, heartbeats have their
+//! configured interval.
 //!
 //! ```text
 //!   heartbeat ─ all answer ───────── heartbeat ─ (no answer) ─ heartbeat ─ heartbeat ─ all answer ───────── heartbeat
@@ -25,9 +26,9 @@ const QUIET_INTERVALS_PER_TIMEOUT_MIN: usize = 4;
 /// The leader's last round of heartbeats.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct HeartbeatRound {
-    /// Ticks since it began.
+    /// Ticks since the heartbeats were sent.
     age_ticks: usize,
-    /// Followers that have answered a heartbeat since then.
+    /// IDs of the followers that have answered a heartbeat in this round.
     responders: BTreeSet<u64>,
 }
 
@@ -46,23 +47,22 @@ impl HeartbeatRound {
             return 0;
         }
         let heartbeat_ticks = raft.heartbeat_timeout();
-        let quiet_interval_ticks = (raft.election_timeout() / QUIET_INTERVALS_PER_TIMEOUT_MIN)
-            .min(heartbeat_ticks * QUIET_HEARTBEAT_INTERVALS_MAX);
+        let quiet_ticks_by_timeout = raft.election_timeout() / QUIET_INTERVALS_PER_TIMEOUT_MIN;
+        let quiet_ticks_by_heartbeat = heartbeat_ticks * QUIET_HEARTBEAT_INTERVALS_MAX;
+        let quiet_interval_ticks = quiet_ticks_by_timeout.min(quiet_ticks_by_heartbeat);
         let ticks_to_quiet_heartbeat = quiet_interval_ticks.saturating_sub(self.age_ticks);
         let ticks_to_regular_heartbeat = heartbeat_ticks.saturating_sub(raft.heartbeat_elapsed());
         ticks_to_quiet_heartbeat.saturating_sub(ticks_to_regular_heartbeat)
     }
 
-    /// Returns whether this node leads, confirms no read, and all followers have answered and lack nothing.
+    /// Returns whether this node leads, has no pending read, and all followers have answered and are up to date.
     fn is_quiet(&self, raft: &raft::Raft<Log>) -> bool {
-        let is_up_to_date = |(node, progress): (&u64, &raft::Progress)| {
-            if *node == raft.id {
-                return true;
-            }
-            self.responders.contains(node) && progress.committed_index == raft.raft_log.last_index()
-        };
-        raft.state == StateRole::Leader
-            && raft.pending_read_count() == 0
-            && raft.prs().iter().all(is_up_to_date)
+        if raft.state != StateRole::Leader || raft.pending_read_count() > 0 {
+            return false;
+        }
+        let mut followers = raft.prs().iter().filter(|(id, _)| **id != raft.id);
+        followers.all(|(id, progress)| {
+            self.responders.contains(id) && progress.committed_index == raft.raft_log.last_index()
+        })
     }
 }

@@ -6,13 +6,12 @@
 //! queued when it began. The request travels in the context of heartbeats, so the next heartbeat repeats a
 //! request that was lost.
 //!
-//! Two traps:
+//! There are two pitfalls:
 //!
 //! * A leader does not know what its predecessors have committed before an entry of its own term is committed
 //!   (Raft §8). Until then a round waits here, because raft-rs would silently drop it.
-//! * If a context were used twice, a late answer to its first use could confirm the second, although this node
-//!   was the leader only at the first. So a context contains the ID of the node, the number of its start, and a
-//!   counter.
+//! * If two rounds had the same context, a late response to the first could confirm the second, although this node
+//!   may have been deposed in between. So a context consists of the node ID, the boot ID and the round number.
 
 use bytes::Bytes;
 use raft::RawNode;
@@ -22,34 +21,35 @@ use super::Output;
 use super::log::Log;
 use crate::base::id::{BootId, LogIndex, NodeId};
 
-/// Read round in progress, if any.
+/// The read index rounds of a node. At most one is in progress.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct ReadRounds {
     node: NodeId,
     boot: BootId,
+    /// Round in progress.
     round: Option<Round>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 struct Round {
-    /// Chosen by the caller.
+    /// Number that identifies the round, chosen by the caller.
     number: u64,
-    /// Whether the round was passed to raft-rs.
+    /// Whether raft-rs was asked to confirm the leadership for this round.
     is_requested: bool,
 }
 
 impl ReadRounds {
-    pub(super) fn start(node: NodeId, boot: BootId) -> ReadRounds {
+    pub(super) fn new(node: NodeId, boot: BootId) -> ReadRounds {
         ReadRounds { node, boot, round: None }
     }
 
     /// Returns the heartbeat context that identifies a round.
     fn context(&self, round_number: u64) -> Bytes {
-        let parts = [self.node.value(), self.boot.value(), round_number];
-        Bytes::from(parts.map(u64::to_le_bytes).concat())
+        let fields = [self.node.value(), self.boot.value(), round_number];
+        Bytes::from(fields.map(u64::to_le_bytes).concat())
     }
 
-    /// Begins a round. Returns [`Output::ReadLost`] if this node is not the leader.
+    /// Begins a round. Returns an output only on failure: [`Output::ReadLost`] if this node is not the leader.
     pub(super) fn begin(&mut self, round_number: u64, raw: &mut RawNode<Log>) -> Option<Output> {
         if raw.raft.state != raft::StateRole::Leader {
             return Some(Output::ReadLost { round: round_number });
@@ -59,7 +59,7 @@ impl ReadRounds {
         None
     }
 
-    /// Asks the majority, as soon as an entry of this leader's term is committed.
+    /// Asks a majority to confirm the leadership, once per round. Does nothing until an entry of this term is committed.
     pub(super) fn request_confirmation_if_ready(&mut self, raw: &mut RawNode<Log>) {
         if let Some(Round { number, is_requested: false }) = self.round
             && raw.raft.commit_to_current_term()
@@ -70,6 +70,8 @@ impl ReadRounds {
     }
 
     /// Ends the round, after a majority has confirmed that this node was the leader when it recorded `index`.
+    ///
+    /// Returns `None` if `context` is not that of the round in progress.
     pub(super) fn confirm(&mut self, context: &[u8], index: LogIndex) -> Option<Output> {
         let round = self.round?;
         if !round.is_requested || self.context(round.number) != context {

@@ -17,12 +17,12 @@
 //! * raft-rs iterates over hash maps, so the order of its messages is random. So messages are sorted by
 //!   receiver. The sort is stable, because the order of messages to one receiver matters.
 //!
-//! A node that starts, or that learns late what is committed, can have a million entries to apply. They are
-//! output a few at a time. When a step has done [`APPLY_WORK_PER_STEP`], it ends, and the next step is due at once.
-//! In between, the driver can handle everything else.
+//! A node that starts, or that learns late what is committed, can have a million entries to apply. They are output a
+//! few at a time. A *step*, the handling of one input or timeout, ends when it has done [`APPLY_WORK_PER_STEP`], and
+//! the next step is due at once. In between, the driver can handle everything else.
 //!
-//! A short entry can change thousands of partitions, and only its execution shows how much work that is. So the node
-//! checks the work after each entry, and [postpones](Raft::postpone) those that no longer fit into the step.
+//! A short entry can change thousands of partitions, and only applying it shows how much work that is. So the caller
+//! checks the work after each entry, and [postpones](Raft::postpone) the entries that no longer fit into the step.
 
 use raft::eraftpb::{self, MessageType};
 
@@ -32,14 +32,17 @@ use super::pending::{PendingSnapshotRecord, TermAndVote};
 use super::{Output, Persist, ReadyNumber};
 use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::knobs::Knob;
+use crate::base::primitives::to_u64;
 
-/// Maximum work for committed entries in one step, unless the last one exceeds it. Each entry counts as 1, and its
-/// changes are [added](Raft::record_apply_work).
+/// Limit on the work of applying entries in one step. The last entry of a step may exceed it.
+///
+/// Each entry counts as 1, plus the work that the caller [reports](Raft::record_apply_work) for it.
 const APPLY_WORK_PER_STEP: usize = 2048;
-/// Maximum number of entries in one output. They count as work even if they are postponed, so they must not fill a step.
+/// Maximum number of entries in one [`Output::Commit`]. It is far below the limit of a step, because the entries count
+/// as work even if the caller postpones them.
 const ENTRIES_PER_OUTPUT: usize = 128;
 
-/// Backlog of committed entries above which a node does not campaign.
+/// Number of committed but unapplied entries above which a node does not campaign.
 const CANDIDATE_BACKLOG_MAX: usize = 4 * APPLY_WORK_PER_STEP;
 
 impl Raft {
@@ -49,32 +52,12 @@ impl Raft {
         self.leave_joint_consensus();
         while self.raw.has_ready() {
             let mut ready = self.raw.ready();
-            let entries: Vec<Entry> = ready.take_entries().into_iter().map(Entry::from_raft).collect();
-            let last_entry = entries.last().map(|entry| entry.at);
-            let number = self.outstanding.push(ready.number(), last_entry);
-            let snapshot = self.installing_snapshot.take();
-            if let Some(snapshot) = &snapshot {
-                assert_eq!(
-                    ready.snapshot().get_metadata().index,
-                    snapshot.at.index.value(),
-                    "raft-rs has accepted the snapshot"
-                );
-                self.replace_log(number, snapshot);
-            }
-            let snapshot_index = snapshot.as_ref().map(|snapshot| snapshot.at.index);
-            self.raw.mut_store().append(&entries);
-            if !entries.is_empty() {
-                self.pending_append_write = Some(number);
-            }
-            let hard_state = ready.hs().map(hard_state_from_raft);
-            self.track_vote_write(number, hard_state);
-            self.outputs.push_back(Output::Persist(Persist {
-                number,
-                snapshot,
-                entries,
-                hard_state,
-                must_sync: ready.must_sync(),
-            }));
+            let persist = self.prepare_persist(&mut ready);
+            let number = persist.number;
+            let snapshot_index = persist.snapshot.as_ref().map(|snapshot| snapshot.at.index);
+            self.outputs.push_back(Output::Persist(persist));
+
+            // A leader's messages and heartbeat responses wait only for the term and the vote.
             self.output_messages(ready.take_messages(), self.pending_vote_write);
             let is_heartbeat_response =
                 |message: &eraftpb::Message| message.get_msg_type() == MessageType::MsgHeartbeatResponse;
@@ -83,58 +66,87 @@ impl Raft {
             self.output_messages(heartbeat_responses, self.pending_vote_write);
             self.output_messages(messages_after_write, Some(number));
             for read_state in ready.take_read_states() {
-                self.outputs
-                    .extend(self.reads.confirm(&read_state.request_ctx, LogIndex::new(read_state.index)));
+                let read_index = LogIndex::new(read_state.index);
+                self.outputs.extend(self.reads.confirm(&read_state.request_ctx, read_index));
             }
-            let committed = ready.take_committed_entries();
-            let last_committed = committed.last().map(|entry| entry.index);
-            let has_more_committed =
-                last_committed.is_some_and(|index| self.raw.raft.raft_log.has_next_entries_since(index));
-            if let Some(index) = last_committed {
-                self.applicable_index = index;
+
+            let committed_entries = ready.take_committed_entries();
+            let mut has_more_committed = false;
+            if let Some(last_entry) = committed_entries.last() {
+                has_more_committed = self.raw.raft.raft_log.has_next_entries_since(last_entry.index);
+                self.applicable_index = last_entry.index;
             } else if let Some(index) = snapshot_index {
                 self.applicable_index = index.value();
             }
-            let committed: Vec<Entry> = committed.into_iter().map(Entry::from_raft).collect();
-            self.track_membership_changes(&committed);
-            if self.caller_reads_entries {
-                self.record_apply_work(committed.len());
-            } else {
-                self.committed_queue.extend(committed);
-            }
+            self.queue_committed(committed_entries.into_iter().map(Entry::from_raft).collect());
+
             self.raw.advance_append_async(ready);
             if let Some(index) = snapshot_index {
-                // The state of the snapshot is already durable and restored; only the record that names it is
-                // not. raft-rs may continue from the snapshot, because the gate still holds its messages back
-                // until the record is durable.
+                // The snapshot's state is already durable and restored. Only the record that names it as the current
+                // snapshot is not. raft-rs may continue, because the caller holds messages back until then.
                 let raft_rs_number = self.outstanding.mark_durable(number);
                 self.raw.on_persist_ready(raft_rs_number);
                 self.raw.advance_apply_to(index.value());
             }
             self.reads.request_confirmation_if_ready(&mut self.raw);
             if has_more_committed {
-                // The work for these entries is known only after they are applied.
+                // Take no more entries until these are applied, because only that shows how much work they are.
                 break;
             }
         }
     }
 
-    /// Replaces the log by a snapshot, whose record the `Ready` with this number writes.
+    /// Stores the snapshot and the entries of `ready` in the in-memory log, and returns what must be written to disk.
+    fn prepare_persist(&mut self, ready: &mut raft::Ready) -> Persist {
+        let entries: Vec<Entry> = ready.take_entries().into_iter().map(Entry::from_raft).collect();
+        let last_entry = entries.last().map(|entry| entry.at);
+        let number = self.outstanding.push(ready.number(), last_entry);
+        let snapshot = self.installing_snapshot.take();
+        if let Some(snapshot) = &snapshot {
+            assert_eq!(
+                ready.snapshot().get_metadata().index,
+                snapshot.at.index.value(),
+                "raft-rs has accepted the snapshot"
+            );
+            self.replace_log(number, snapshot);
+        }
+        self.raw.mut_store().append(&entries);
+        if !entries.is_empty() {
+            self.pending_append_write = Some(number);
+        }
+        let hard_state = ready.hs().map(hard_state_from_raft);
+        self.track_vote_write(number, hard_state);
+        Persist { number, snapshot, entries, hard_state, must_sync: ready.must_sync() }
+    }
+
+    /// Queues newly committed entries for output, unless the caller reads them from the log itself.
+    fn queue_committed(&mut self, entries: Vec<Entry>) {
+        self.track_membership_changes(&entries);
+        if self.caller_reads_entries {
+            self.record_apply_work(entries.len());
+        } else {
+            self.committed_queue.extend(entries);
+        }
+    }
+
+    /// Replaces the log by a snapshot. `number` is the `Ready` that makes the replacement durable.
     fn replace_log(&mut self, number: ReadyNumber, snapshot: &Snapshot) {
+        // Until the replacement is durable, the reported persisted index must not cover the snapshot or the entries
+        // that it replaces.
         let persisted_before = match self.pending_snapshot_record {
             Some(pending) => pending.persisted_before,
             None => LogIndex::new(self.raw.raft.raft_log.persisted).min(self.raw.store().start().index),
         };
         self.pending_snapshot_record = Some(PendingSnapshotRecord { ready: number, persisted_before });
         self.raw.mut_store().reset_to_snapshot(snapshot);
-        self.unapplied_changes.retain(|(at, _)| at.index > snapshot.at.index);
+        self.unapplied_changes.retain(|(position, _)| position.index > snapshot.at.index);
         self.outputs.push_back(Output::Membership(snapshot.membership.clone()));
     }
 
     /// Outputs the next committed entries, at most as many as fit into this step.
     pub(super) fn output_committed(&mut self) {
-        let budget = Knob::AppliedPerStep.or(APPLY_WORK_PER_STEP) - self.apply_work_in_step;
-        let count = self.committed_queue.len().min(budget).min(ENTRIES_PER_OUTPUT);
+        let remaining_work = apply_work_max() - self.apply_work_in_step;
+        let count = self.committed_queue.len().min(remaining_work).min(ENTRIES_PER_OUTPUT);
         self.apply_work_in_step += count;
         self.outputs.push_back(Output::Commit(self.committed_queue.drain(..count).collect()));
     }
@@ -157,7 +169,9 @@ impl Raft {
         LogIndex::new(self.applicable_index)
     }
 
-    /// Returns up to `entries_max` [applicable](Self::applicable_index) entries after an index, with at most `bytes_max` bytes unless the first one is larger.
+    /// Returns up to `entries_max` [applicable](Self::applicable_index) entries after `index`.
+    ///
+    /// They have at most `bytes_max` bytes, unless the first one alone is larger.
     pub(crate) fn applicable_after(
         &self,
         index: LogIndex,
@@ -167,16 +181,14 @@ impl Raft {
         self.raw.store().read(index.next(), self.applicable_index(), entries_max, bytes_max)
     }
 
-    /// Returns whether the caller has too many committed entries to apply for this node to campaign. raft-rs would read all of
-    /// them in one step before the campaign.
+    /// Returns whether a caller that reads committed entries itself has too many left to apply for this node to
+    /// campaign. raft-rs would read all of them in one step before the campaign.
     pub(super) fn has_large_apply_backlog(&self) -> bool {
         let unapplied_count = self.applicable_index.saturating_sub(self.raw.raft.raft_log.applied);
-        self.caller_reads_entries
-            && usize::try_from(unapplied_count)
-                .is_ok_and(|unapplied_count| unapplied_count > CANDIDATE_BACKLOG_MAX)
+        self.caller_reads_entries && unapplied_count > to_u64(CANDIDATE_BACKLOG_MAX)
     }
 
-    /// Begins a step: resets its count of work.
+    /// Resets the apply work at the start of a step.
     pub(crate) fn begin_turn(&mut self) {
         self.apply_work_in_step = 0;
     }
@@ -188,7 +200,8 @@ impl Raft {
 
     /// Returns whether the committed entries that are not applied yet have to wait for the next step.
     pub(crate) fn is_step_full(&self) -> bool {
-        self.apply_work_in_step > Knob::AppliedPerStep.or(APPLY_WORK_PER_STEP)
+        // The entries of an output are counted before they are applied, so they still fit at exactly the limit.
+        self.apply_work_in_step > apply_work_max()
     }
 
     /// Returns whether anything but committed entries is ready.
@@ -206,18 +219,20 @@ impl Raft {
 
     /// Returns whether this step has done enough work for committed entries, and more of them are left.
     pub(super) fn must_yield(&self) -> bool {
-        let has_unreturned_entries = || self.raw.raft.raft_log.has_next_entries_since(self.applicable_index);
-        self.apply_work_in_step >= Knob::AppliedPerStep.or(APPLY_WORK_PER_STEP)
-            && (!self.committed_queue.is_empty() || has_unreturned_entries())
+        if self.apply_work_in_step < apply_work_max() {
+            return false;
+        }
+        !self.committed_queue.is_empty()
+            || self.raw.raft.raft_log.has_next_entries_since(self.applicable_index)
     }
 
     /// Remembers committed changes of the membership until they are applied.
     fn track_membership_changes(&mut self, committed: &[Entry]) {
-        let change_in = |entry: &Entry| match &entry.content {
-            Content::Change(change_in) => Some((entry.at, change_in.clone())),
-            Content::Command(_) => None,
-        };
-        self.unapplied_changes.extend(committed.iter().filter_map(change_in));
+        for entry in committed {
+            if let Content::Change(change) = &entry.content {
+                self.unapplied_changes.push_back((entry.at, change.clone()));
+            }
+        }
     }
 
     /// Remembers a `Ready` that changes the term or the vote until it is durable.
@@ -237,6 +252,7 @@ impl Raft {
         for message in messages {
             if message.get_msg_type() == MessageType::MsgSnapshot {
                 let to = NodeId::new(message.to).expect("raft-rs addresses its messages");
+                // Only a leader sends snapshots, and its messages wait for nothing but its term and vote.
                 let is_term_durable = after.is_none();
                 self.request_snapshot_transfer(to, is_term_durable);
                 continue;
@@ -245,6 +261,11 @@ impl Raft {
             self.outputs.push_back(Output::Send { message, after });
         }
     }
+}
+
+/// Returns [`APPLY_WORK_PER_STEP`], unless the simulator has lowered it.
+fn apply_work_max() -> usize {
+    Knob::AppliedPerStep.or(APPLY_WORK_PER_STEP)
 }
 
 fn hard_state_from_raft(hard_state: &eraftpb::HardState) -> HardState {

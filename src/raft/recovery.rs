@@ -22,12 +22,12 @@ pub struct Recovered {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecoveryError {
-    /// Entries are missing from the log.
+    /// An entry does not follow its predecessor: an index is skipped, or the term decreases.
     #[error("the log has a gap: after index {} (term {}) comes index {} (term {})", after.index, after.term, found.index, found.term)]
     Gap {
         /// The last entry before the gap.
         after: Position,
-        /// First entry after the gap.
+        /// The first entry after the gap.
         found: Position,
     },
     /// Committed entries are missing from the end of the log.

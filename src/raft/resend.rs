@@ -1,13 +1,12 @@
 //! Sending entries to a follower again only when they were lost.
 //!
-//! raft-rs answers each heartbeat response with entries. While it searches for the end of a follower's log,
-//! these are the same entries again. When the maximum number of appends is in flight, it is one more append.
-//! Heartbeats also confirm reads, so there can be thousands in a second. On a link that is slower than that,
-//! copies delay what the follower needs by minutes.
+//! raft-rs answers each heartbeat response with entries. While it probes for the end of a follower's log, it sends the
+//! same entries again. While its window of appends in flight is full, it sends one more append. Heartbeats also confirm
+//! reads, so there can be thousands per second. On a slow link, these duplicates delay the follower by minutes.
 //!
-//! So while a follower owes an answer, a heartbeat response does not make the leader send entries. Instead, the
-//! leader asks where the follower's log ends, by an append *without* entries. It travels behind the other
-//! appends, so its answer shows what became of them:
+//! So while replication to a follower is paused, a heartbeat response does not make the leader send entries. Instead,
+//! the leader asks where the follower's log ends, by an append *without* entries. This query arrives after the appends
+//! in flight, so its response shows whether they were lost:
 //!
 //! | answer of the follower | meaning | the leader sends |
 //! |---|---|---|
@@ -15,14 +14,14 @@
 //! | its log ends with the entry before them | they were lost | the same entries again |
 //! | it lacks the entry before them | earlier entries were lost | earlier entries, as chosen by raft-rs |
 //!
-//! It asks once after each periodic heartbeat, at the first response, whatever that response confirms. While clients read
-//! all the time, every heartbeat carries a read, also the periodic one.
+//! The leader asks once per periodic heartbeat, at the follower's first heartbeat response after it. That includes
+//! responses that confirm a read, because under a constant read load every response does.
 //!
 //! # Outdated rejections
 //!
-//! A follower that misses one append rejects all that follow it, and each rejection would make the leader send everything
-//! again. So at the first rejection the leader sends a *barrier*, an empty append, after the appends in flight. Until the follower has answered
-//! the barrier, its rejections concern those appends, and do not interrupt the ones that replace them.
+//! A follower that misses one append rejects all that follow it, and each rejection would make the leader send
+//! everything again. So at the first rejection the leader sends a *barrier*, an empty append, after the appends in
+//! flight. Further rejections, up to and including that of the barrier, concern the old appends and are dropped.
 
 use core::mem;
 
@@ -34,16 +33,26 @@ use super::message::{Body, Message};
 use crate::base::id::{LogIndex, NodeId};
 
 impl Raft {
-    /// Passes a message to raft-rs that the guard has accepted.
+    /// Passes a message that the [guard](super::guard) has accepted to raft-rs.
     pub(super) fn step_peer_message(&mut self, from: NodeId, message: Message) {
-        let is_heartbeat_response = matches!(message.body, Body::HeartbeatResponse { .. });
-        let is_first_since_heartbeat =
-            if is_heartbeat_response { self.record_heartbeat_response(from) } else { false };
-        if is_heartbeat_response && message.term.value() == self.raw.raft.term {
-            self.clock.heartbeat_round.record_response(from.value());
+        match message.body {
+            Body::HeartbeatResponse { .. } => self.step_heartbeat_response(from, message),
+            Body::AppendAccepted { index, .. } => self.step_append_accepted(from, index, message),
+            Body::AppendRejected { index, .. } => self.step_append_rejected(from, index, message),
+            Body::Append { .. }
+            | Body::Vote(_)
+            | Body::VoteResponse(_)
+            | Body::PreVote(_)
+            | Body::PreVoteResponse(_)
+            | Body::Heartbeat { .. }
+            | Body::TimeoutNow => self.step_raft_rs(from, message),
         }
-        if !self.admit_through_barrier(from, &message) {
-            return;
+    }
+
+    fn step_heartbeat_response(&mut self, from: NodeId, message: Message) {
+        let is_first_since_heartbeat = self.record_heartbeat_response(from);
+        if message.term.value() == self.raw.raft.term {
+            self.clock.heartbeat_round.record_response(from.value());
         }
         // Repeat an unanswered barrier once for each heartbeat, because it or its answer may have been lost.
         if is_first_since_heartbeat && let Some(barrier_index) = self.append_barriers.get(&from).copied() {
@@ -52,56 +61,69 @@ impl Raft {
                 self.append_barriers.remove(&from);
             }
         }
-        let accepted_index =
-            if let Body::AppendAccepted { index, .. } = message.body { Some(index) } else { None };
-        let state_to_restore = if is_heartbeat_response { self.withhold_entries(from) } else { None };
-        // The only error is a message from a non-member, and the guard has rejected those.
-        let _ = self.raw.step(message.into_raft(from));
+        let state_to_restore = self.withhold_entries(from);
+        self.step_raft_rs(from, message);
         if let Some(state) = state_to_restore {
             self.restore_progress_state(from, state);
             if is_first_since_heartbeat {
                 self.probe_log_end(from);
             }
         }
-        if let Some(accepted_index) = accepted_index {
-            self.resend_probe_if_lost(from, accepted_index);
-        }
     }
 
-    /// Returns whether a message should be passed to raft-rs. Only rejections of appends that were already resent are dropped.
-    ///
-    /// Removes a barrier that the message answers, and sets one at the first rejection that interrupts the appends.
-    fn admit_through_barrier(&mut self, from: NodeId, message: &Message) -> bool {
-        let (Body::AppendAccepted { index, .. } | Body::AppendRejected { index, .. }) = message.body else {
-            return true;
-        };
+    fn step_append_accepted(&mut self, from: NodeId, accepted_index: LogIndex, message: Message) {
+        if message.term.value() == self.raw.raft.term {
+            self.remove_answered_barrier(from, accepted_index);
+        }
+        self.step_raft_rs(from, message);
+        self.resend_probe_if_lost(from, accepted_index);
+    }
+
+    /// Drops an outdated rejection. At the first rejection of pipelined appends, sends a barrier after them.
+    fn step_append_rejected(&mut self, from: NodeId, rejected_index: LogIndex, message: Message) {
         if message.term.value() != self.raw.raft.term {
-            return true;
+            self.step_raft_rs(from, message);
+            return;
         }
-        let barrier_index = self.append_barriers.get(&from).copied();
-        if barrier_index.is_some_and(|barrier_index| barrier_index <= index) {
-            self.append_barriers.remove(&from);
-        }
-        let Some(progress) = self.progress_mut(from) else { return true };
-        let is_rejection = matches!(message.body, Body::AppendRejected { .. });
-        let interrupts_appends =
-            is_rejection && progress.state == ProgressState::Replicate && index.value() > progress.matched;
-        if !interrupts_appends {
-            return true;
-        }
-        let last_sent_index = progress.next_idx - 1;
-        if barrier_index.is_some() {
-            return false;
-        }
-        if index.value() < last_sent_index {
-            let is_sent = self.send_empty_append(from, last_sent_index);
-            if is_sent {
-                self.append_barriers.insert(from, LogIndex::new(last_sent_index));
+        let had_barrier = self.append_barriers.contains_key(&from);
+        self.remove_answered_barrier(from, rejected_index);
+        // raft-rs restarts replication at a rejection that is beyond the match index while it pipelines appends.
+        if let Some(progress) = self.progress_mut(from)
+            && progress.state == ProgressState::Replicate
+            && rejected_index.value() > progress.matched
+        {
+            if had_barrier {
+                // The entries were already sent again.
+                return;
+            }
+            let last_sent_index = progress.next_idx - 1;
+            if rejected_index.value() < last_sent_index {
+                self.send_barrier(from, last_sent_index);
             }
         }
-        true
+        self.step_raft_rs(from, message);
     }
 
+    fn step_raft_rs(&mut self, from: NodeId, message: Message) {
+        // The only error is a message from a non-member, and the guard has rejected those.
+        let _ = self.raw.step(message.into_raft(from));
+    }
+
+    fn send_barrier(&mut self, to: NodeId, last_sent_index: u64) {
+        let is_sent = self.send_empty_append(to, last_sent_index);
+        if is_sent {
+            self.append_barriers.insert(to, LogIndex::new(last_sent_index));
+        }
+    }
+
+    /// Removes the follower's barrier if a response for `response_index` answers it or a later append.
+    fn remove_answered_barrier(&mut self, follower: NodeId, response_index: LogIndex) {
+        if self.append_barriers.get(&follower).is_some_and(|barrier_index| *barrier_index <= response_index) {
+            self.append_barriers.remove(&follower);
+        }
+    }
+
+    /// Returns the replication progress of a follower, or `None` if this node is not its leader.
     fn progress_mut(&mut self, follower: NodeId) -> Option<&mut raft::Progress> {
         if self.raw.raft.state != StateRole::Leader {
             return None;
@@ -116,11 +138,10 @@ impl Raft {
         previous_heartbeat_at != Some(heartbeat_at)
     }
 
-    /// Keeps raft-rs from sending entries to a follower that owes an answer. Returns the state to restore
-    /// afterwards.
+    /// Keeps raft-rs from sending entries to a follower whose replication is paused until it answers an append.
     ///
-    /// raft-rs sends no entries to a follower that waits for a snapshot, so the follower is put into that
-    /// state.
+    /// raft-rs sends no entries in the state `Snapshot`, so the follower is put into that state. Returns the state to
+    /// restore afterwards, or `None` if nothing is withheld.
     fn withhold_entries(&mut self, from: NodeId) -> Option<ProgressState> {
         let first_index = self.raw.raft.raft_log.first_index();
         let progress = self.progress_mut(from)?;
@@ -135,18 +156,21 @@ impl Raft {
     fn restore_progress_state(&mut self, to: NodeId, state: ProgressState) {
         if let Some(progress) = self.progress_mut(to) {
             progress.state = state;
+            // The heartbeat response has cleared `paused`, but a probing append is still unanswered.
             progress.paused = state == ProgressState::Probe;
         }
     }
 
     /// Sends an append without entries, which arrives after those in flight.
     fn probe_log_end(&mut self, to: NodeId) {
-        if let Some(next_index) = self.progress_mut(to).map(|progress| progress.next_idx) {
-            self.send_empty_append(to, next_index - 1);
-        }
+        let Some(progress) = self.progress_mut(to) else { return };
+        let previous_index = progress.next_idx - 1;
+        self.send_empty_append(to, previous_index);
     }
 
-    /// Sends an append without entries after this index. Returns `false` if the log no longer has that entry.
+    /// Sends an append without entries that follows `previous_index`.
+    ///
+    /// Returns `false` if this node is not the leader, or its log no longer has that entry.
     fn send_empty_append(&mut self, to: NodeId, previous_index: u64) -> bool {
         let raft = &mut self.raw.raft;
         let Ok(previous_term) = raft.raft_log.term(previous_index) else { return false };
@@ -166,7 +190,7 @@ impl Raft {
         true
     }
 
-    /// Sends a single probing append again, if the follower's log ends before it.
+    /// In the state `Probe`, sends the one append in flight again if the follower's log ends just before its entries.
     fn resend_probe_if_lost(&mut self, to: NodeId, accepted_index: LogIndex) {
         let Some(progress) = self.progress_mut(to) else { return };
         let is_lost =

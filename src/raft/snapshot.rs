@@ -1,4 +1,4 @@
-//! Snapshots: when a follower may install one, and how a leader removes the log before its own.
+//! Snapshots: when a follower may install one, and how a node compacts its log after taking one.
 //!
 //! # The problem
 //!
@@ -10,9 +10,10 @@
 //! A snapshot reaches this module only after it was received completely, saved durably, and restored into the
 //! state machine. raft-rs then installs it in one step: the snapshot replaces the log and the configuration,
 //! and the commit index and the applied index move to it. So raft-rs never has a snapshot that is not applied
-//! yet. An election at such a moment would look for configuration changes in entries that no longer exist. Only
-//! the *record* that names the snapshot is still to be written. The gate holds every acknowledgement back until
-//! that is durable, as for any other `Ready`.
+//! yet, during which an election would look for configuration changes in entries that no longer exist.
+//!
+//! What remains to be written is the record that names the snapshot as the current one. The caller holds every
+//! acknowledgment back until that record is durable, as for any other `Ready`.
 //!
 //! The checks in this file are stricter than those of raft-rs, which replaces its log first and checks the
 //! configuration afterwards.
@@ -29,7 +30,7 @@ use super::{BIRTH, Output};
 use crate::base::id::{LogIndex, NodeId, Term};
 
 impl Raft {
-    /// Checks whether this node would install a snapshot at position `position` that `from` sends in `term`.
+    /// Checks whether this node would install a snapshot at `position` that `from` sends in `term`.
     ///
     /// Call this before storing the first chunk, and again before restoring the state machine.
     ///
@@ -51,9 +52,8 @@ impl Raft {
         }
         check_snapshot_metadata(self.id(), term, position, membership)?;
         let raft_log = &raft.raft_log;
-        if position.index.value() <= raft_log.committed
-            || raft_log.match_term(position.index.value(), position.term.value())
-        {
+        let index = position.index.value();
+        if index <= raft_log.committed || raft_log.match_term(index, position.term.value()) {
             return Err(Refusal::SnapshotBehind);
         }
         Ok(())
@@ -74,24 +74,25 @@ impl Raft {
         message.term = term.value();
         message.set_snapshot(snapshot_to_raft(&snapshot));
         self.installing_snapshot = Some(snapshot);
-        // The snapshot contains these entries: it is admitted only if it ends after all that is committed.
+        // The snapshot covers the queued entries, because it is admitted only if it is beyond the commit index.
         self.committed_queue.clear();
         self.raw.step(message).expect("raft-rs knows its leader");
     }
 
-    /// Commits the log up to `position`, the position of a snapshot from the leader. The log must contain that position.
+    /// Commits the log up to the position of a snapshot from the leader. The log must contain that position.
     pub(crate) fn commit_snapshot(&mut self, position: Position) {
         self.raw.raft.raft_log.commit_to(position.index.value());
     }
 
     /// Commits a leader's log up to an index that was applied before its election, so that it can build a snapshot there.
     ///
-    /// A leader has every entry that was committed in an earlier term (Raft §5.4). A follower's entry at that index may differ.
+    /// Only a leader may do so, because it has every entry that was committed in an earlier term (Raft §5.4). A
+    /// follower's entry at that index may differ.
     pub(crate) fn restore_commit(&mut self, index: LogIndex) {
         let raft = &mut self.raw.raft;
         // raft-rs reports term 0 for an index outside its log.
         let is_of_earlier_term =
-            raft.raft_log.term(index.value()).is_ok_and(|term| (1..raft.term).contains(&term));
+            raft.raft_log.term(index.value()).is_ok_and(|term| term != 0 && term < raft.term);
         if raft.state == StateRole::Leader && is_of_earlier_term {
             raft.raft_log.commit_to(index.value());
         }
@@ -114,8 +115,9 @@ impl Raft {
     ) {
         self.raw.mut_store().record_snapshot(position, membership);
         let applied = self.raw.raft.raft_log.applied;
-        let last_removed = LogIndex::new(position.index.value().min(applied).saturating_sub(retained_count));
-        self.raw.mut_store().compact(last_removed);
+        let last_removable_index = position.index.value().min(applied);
+        let last_removed_index = last_removable_index.saturating_sub(retained_count);
+        self.raw.mut_store().compact(LogIndex::new(last_removed_index));
     }
 
     /// Returns the position of the last applied entry.
@@ -131,7 +133,7 @@ impl Raft {
         if is_term_durable {
             self.outputs.push_back(Output::SendSnapshot { to });
         } else {
-            // The term of this leader is not durable yet. raft-rs tries again later.
+            // A leader must send nothing until its term is durable. After a failure, raft-rs tries again later.
             self.raw.report_snapshot(to.value(), raft::SnapshotStatus::Failure);
         }
     }
@@ -150,7 +152,7 @@ pub fn admit_first_snapshot(
     position: Position,
     membership: &Membership,
 ) -> Result<(), Refusal> {
-    // The limit for indexes also keeps arithmetic with terms from overflowing.
+    // A joining node has no term to compare with. The bound for indexes also keeps terms from overflowing.
     let is_term_plausible = term.value() <= INDEX_MAX;
     if !membership.learners().contains(&own_id) || !is_term_plausible {
         return Err(Refusal::MalformedSnapshot);
@@ -164,8 +166,9 @@ fn check_snapshot_metadata(
     position: Position,
     membership: &Membership,
 ) -> Result<(), Refusal> {
+    // `BIRTH` is the position at which every cluster starts, so a snapshot that is sent lies beyond it.
     let is_index_valid = BIRTH.index < position.index && position.index.value() <= INDEX_MAX;
-    let is_term_valid = Term::new(1) <= position.term && position.term <= term;
+    let is_term_valid = BIRTH.term <= position.term && position.term <= term;
     // raft-rs ignores a snapshot whose members do not include this node.
     let is_membership_valid = membership.contains(own_id) && membership.is_sound();
     if is_index_valid && is_term_valid && is_membership_valid {

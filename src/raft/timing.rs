@@ -2,10 +2,10 @@
 //!
 //! # Heartbeats
 //!
-//! When all followers have answered a heartbeat and lack nothing, the leader postpones the next one. It then waits for
-//! a quarter of the shortest election timeout, but for at most three heartbeat intervals: 120 ms by default. That does
-//! not lengthen a failover, because followers count from the last message. By default, an idle leader can pause for
-//! 380 ms without causing an election.
+//! When all followers have answered a heartbeat and are up to date, the leader postpones the next one. It then waits
+//! for a quarter of the shortest election timeout, but for at most three heartbeat intervals: 120 ms by default. That
+//! does not lengthen a failover, because followers time out from the last message. With the default timeout of 500 ms,
+//! an idle leader can still pause for the remaining 380 ms without causing an election.
 //!
 //! Followers normally learn the commit index from the next append. If no append follows, the leader announces it with a
 //! heartbeat: immediately if it was idle before, and otherwise after 1 ms. If all followers answer, this heartbeat
@@ -20,13 +20,15 @@ use super::election::{TICK, duration_to_ticks};
 
 /// Upper bound of the longest election timeout.
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_hours(1);
+/// Minimum number of heartbeat intervals in the shortest election timeout.
+const HEARTBEATS_PER_TIMEOUT_MIN: u32 = 2;
 
 /// The election timeout and heartbeat interval of a Raft group. All voters should use the same values.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Timing {
     /// The half-open range from which a follower draws its random election timeout (Raft §5.2).
     pub election_timeout: Range<Duration>,
-    /// Time between two heartbeats of a leader. It is longer while all followers answer and lack nothing.
+    /// Time between two heartbeats of a leader. It is longer while all followers answer and are up to date.
     pub heartbeat_interval: Duration,
 }
 
@@ -36,10 +38,9 @@ pub struct Timing {
 /// hundreds of milliseconds.
 impl Default for Timing {
     fn default() -> Timing {
-        let milliseconds = Duration::from_millis;
         Timing {
-            election_timeout: milliseconds(500)..milliseconds(1000),
-            heartbeat_interval: milliseconds(50),
+            election_timeout: Duration::from_millis(500)..Duration::from_millis(1000),
+            heartbeat_interval: Duration::from_millis(50),
         }
     }
 }
@@ -77,18 +78,18 @@ impl Timing {
     /// Returns the error for the first invalid value.
     pub fn validate(&self) -> Result<(), TimingError> {
         let heartbeat = self.heartbeat_interval;
-        let Range { start: shortest, end: longest } = self.election_timeout.clone();
+        let Range { start: shortest_timeout, end: longest_timeout } = self.election_timeout.clone();
         if heartbeat < TICK {
             return Err(TimingError::HeartbeatTooShort(heartbeat));
         }
-        if longest > ELECTION_TIMEOUT_MAX {
-            return Err(TimingError::TooLong(longest));
+        if longest_timeout > ELECTION_TIMEOUT_MAX {
+            return Err(TimingError::TooLong(longest_timeout));
         }
-        if duration_to_ticks(shortest) >= duration_to_ticks(longest) {
+        if duration_to_ticks(shortest_timeout) >= duration_to_ticks(longest_timeout) {
             return Err(TimingError::EmptyRange(self.election_timeout.clone()));
         }
-        if shortest < heartbeat.saturating_mul(2) {
-            return Err(TimingError::TooFewHeartbeats { election: shortest, heartbeat });
+        if shortest_timeout < heartbeat.saturating_mul(HEARTBEATS_PER_TIMEOUT_MIN) {
+            return Err(TimingError::TooFewHeartbeats { election: shortest_timeout, heartbeat });
         }
         Ok(())
     }

@@ -21,10 +21,10 @@
 //!
 //! # When a change takes effect
 //!
-//! Differs from Raft §6, as raft-rs does: a change takes effect when it is *applied*, not when it is appended. This is
-//! safe for two reasons. A leader appends no change until it has applied the previous one, so the batch that stores a
-//! change on a node also records that the previous change is committed. And no node campaigns while it has a committed
-//! change that it has not applied.
+//! As in raft-rs, and unlike in Raft §6, a change takes effect when it is *applied*, not when it is appended. This is
+//! safe for two reasons. First, a leader appends no change until it has applied the previous one, so a node that stores
+//! a change also learns that the previous one is committed. Second, no node campaigns while it has a committed change
+//! that it has not applied.
 //!
 //! # Removed and suspended members
 //!
@@ -45,27 +45,33 @@ use crate::base::id::{NodeId, Term};
 pub const MEMBERS_MAX: usize = 64;
 /// Maximum number of steps in one change.
 pub const STEPS_MAX: usize = 16;
-/// Length of an encoded step, in bytes: its kind and the ID of the node.
+/// Length of an encoded step, in bytes: its tag and the ID of the node.
 const STEP_BYTES: usize = 9;
 
 /// The encoding of [`Change::Leave`].
 const ENCODED_LEAVE: [u8; 1] = [0];
+// The first byte of each encoded [`Step`].
+const TAG_ADD_LEARNER: u8 = 1;
+const TAG_PROMOTE: u8 = 2;
+const TAG_DEMOTE: u8 = 3;
+const TAG_REMOVE: u8 = 4;
+const TAG_SUSPEND: u8 = 5;
 
 /// The members of a Raft group at one position in its log. The Raft paper calls this a configuration.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[doc(alias("Configuration", "ConfState"))]
 pub struct Membership(Box<MemberSets>);
 
-/// Fields of a [`Membership`], in a box because other types that are moved often contain a membership.
+/// Fields of a [`Membership`]. They are boxed to keep the inputs and outputs that contain a membership small.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 struct MemberSets {
-    /// Members that vote. During a joint membership, the new voters.
+    /// Members that vote. During joint consensus, the new voters.
     voters: BTreeSet<NodeId>,
-    /// Old voters during a joint membership. Every decision needs their majority, too.
+    /// Old voters during joint consensus. Every decision needs their majority, too.
     outgoing: BTreeSet<NodeId>,
     /// Members that receive the log but do not vote.
     learners: BTreeSet<NodeId>,
-    /// Outgoing voters that become learners when the joint membership ends.
+    /// Outgoing voters that become learners when joint consensus ends.
     learners_next: BTreeSet<NodeId>,
     /// Former members whose IDs are never used again.
     removed: BTreeSet<NodeId>,
@@ -149,6 +155,40 @@ impl Step {
         | Step::Suspend(node)) = self;
         node
     }
+
+    fn to_raft(self) -> ConfChangeSingle {
+        let change_type = match self {
+            Step::AddLearner(_) | Step::Demote(_) => ConfChangeType::AddLearnerNode,
+            Step::Promote(_) => ConfChangeType::AddNode,
+            Step::Remove(_) | Step::Suspend(_) => ConfChangeType::RemoveNode,
+        };
+        let mut raft_step = ConfChangeSingle { node_id: self.node().value(), ..ConfChangeSingle::default() };
+        raft_step.set_change_type(change_type);
+        raft_step
+    }
+
+    fn tag(self) -> u8 {
+        match self {
+            Step::AddLearner(_) => TAG_ADD_LEARNER,
+            Step::Promote(_) => TAG_PROMOTE,
+            Step::Demote(_) => TAG_DEMOTE,
+            Step::Remove(_) => TAG_REMOVE,
+            Step::Suspend(_) => TAG_SUSPEND,
+        }
+    }
+
+    fn decode(bytes: &[u8; STEP_BYTES]) -> Option<Step> {
+        let [tag, id_bytes @ ..] = *bytes;
+        let node = NodeId::new(u64::from_le_bytes(id_bytes))?;
+        match tag {
+            TAG_ADD_LEARNER => Some(Step::AddLearner(node)),
+            TAG_PROMOTE => Some(Step::Promote(node)),
+            TAG_DEMOTE => Some(Step::Demote(node)),
+            TAG_REMOVE => Some(Step::Remove(node)),
+            TAG_SUSPEND => Some(Step::Suspend(node)),
+            _ => None,
+        }
+    }
 }
 
 impl Membership {
@@ -163,10 +203,10 @@ impl Membership {
     /// `survivor` is the only voter, and all other members are removed.
     #[must_use]
     pub fn of_survivor(&self, survivor: NodeId) -> Membership {
-        let mut removed = self.0.removed.clone();
-        removed
-            .extend(self.members().chain(self.0.suspended.keys().copied()).filter(|node| *node != survivor));
-        // If the removal of the survivor itself was in progress, undo it.
+        let mut removed = self.removed().clone();
+        removed.extend(self.members());
+        removed.extend(self.suspended().keys());
+        // The survivor stays, even if its own removal was in progress.
         removed.remove(&survivor);
         let voters = BTreeSet::from([survivor]);
         Membership(Box::new(MemberSets { voters, removed, ..MemberSets::default() }))
@@ -175,7 +215,7 @@ impl Membership {
     /// Adds the removed members of `other` to this membership's removed members.
     #[must_use]
     pub fn with_removed(mut self, other: &Membership) -> Membership {
-        self.0.removed.extend(other.0.removed.iter().copied());
+        self.0.removed.extend(other.removed());
         self
     }
 
@@ -216,13 +256,14 @@ impl Membership {
 
     /// Returns all members, in ascending order.
     pub fn members(&self) -> impl Iterator<Item = NodeId> {
-        // A node calls this in every step, so it merges the sorted sets without allocating.
-        let mut sets =
-            [&self.0.voters, &self.0.outgoing, &self.0.learners].map(|set| set.iter().copied().peekable());
+        // This is on a hot path, so it merges the sorted sets without allocating.
+        let mut cursors =
+            [self.voters(), self.outgoing(), self.learners()].map(|set| set.iter().copied().peekable());
         core::iter::from_fn(move || {
-            let lowest_id = sets.iter_mut().filter_map(|set| set.peek().copied()).min()?;
-            for set in &mut sets {
-                set.next_if_eq(&lowest_id);
+            let lowest_id = cursors.iter_mut().filter_map(|cursor| cursor.peek().copied()).min()?;
+            // A node can be in several sets, and is returned only once.
+            for cursor in &mut cursors {
+                cursor.next_if_eq(&lowest_id);
             }
             Some(lowest_id)
         })
@@ -231,7 +272,7 @@ impl Membership {
     /// Returns whether `node` is a voter or a learner.
     #[must_use]
     pub fn contains(&self, node: NodeId) -> bool {
-        [&self.0.voters, &self.0.outgoing, &self.0.learners].into_iter().any(|set| set.contains(&node))
+        self.0.contains(node)
     }
 
     /// Returns whether `node` is or was a member.
@@ -239,40 +280,40 @@ impl Membership {
     /// A removed or suspended node can keep running until it learns of its removal.
     #[must_use]
     pub fn has_known(&self, node: NodeId) -> bool {
-        self.contains(node) || self.0.removed.contains(&node) || self.0.suspended.contains_key(&node)
+        self.is_member_or_suspended(node) || self.removed().contains(&node)
     }
 
     /// Returns whether `node` is a voter in the old or the new configuration.
     #[must_use]
     pub fn is_voter(&self, node: NodeId) -> bool {
-        self.0.voters.contains(&node) || self.0.outgoing.contains(&node)
+        self.voters().contains(&node) || self.outgoing().contains(&node)
     }
 
     /// Returns whether the group is in joint consensus.
     #[must_use]
     pub fn is_joint(&self) -> bool {
-        !self.0.outgoing.is_empty()
+        !self.outgoing().is_empty()
     }
 
     /// Returns whether `nodes` contain a majority of the voters, and of the outgoing voters if there are any.
     #[must_use]
     pub fn is_quorum(&self, nodes: &BTreeSet<NodeId>) -> bool {
-        let has_majority = |set: &BTreeSet<NodeId>| set.intersection(nodes).count() * 2 > set.len();
-        has_majority(&self.0.voters) && (self.0.outgoing.is_empty() || has_majority(&self.0.outgoing))
+        let has_majority = |voters: &BTreeSet<NodeId>| voters.intersection(nodes).count() * 2 > voters.len();
+        has_majority(self.voters()) && (!self.is_joint() || has_majority(self.outgoing()))
     }
 
     /// Returns whether the sets of voters, learners and former members are consistent with each other.
     #[must_use]
     pub fn is_sound(&self) -> bool {
-        let is_voter = |node: &NodeId| self.0.voters.contains(node) || self.0.outgoing.contains(node);
-        let is_former = |node: &NodeId| self.0.removed.contains(node) || self.0.suspended.contains_key(node);
-        let learners_do_not_vote = !self.0.learners.iter().any(is_voter);
-        let next_learners_are_outgoing = self.0.learners_next.is_subset(&self.0.outgoing)
-            && self.0.learners_next.is_disjoint(&self.0.voters);
-        let has_former_member =
-            self.0.voters.iter().chain(&self.0.learners).chain(&self.0.learners_next).any(is_former);
-        let has_valid_size = !self.0.voters.is_empty() && self.members().count() <= MEMBERS_MAX;
-        has_valid_size && learners_do_not_vote && next_learners_are_outgoing && !has_former_member
+        let MemberSets { voters, outgoing, learners, learners_next, removed, suspended } = &*self.0;
+        let has_valid_size = !voters.is_empty() && self.members().count() <= MEMBERS_MAX;
+        let learners_do_not_vote = learners.is_disjoint(voters) && learners.is_disjoint(outgoing);
+        let next_learners_are_outgoing =
+            learners_next.is_subset(outgoing) && learners_next.is_disjoint(voters);
+        // Only an outgoing voter may already be removed or suspended.
+        let is_former_member = |node: &NodeId| removed.contains(node) || suspended.contains_key(node);
+        let keeps_former_member = voters.iter().chain(learners).chain(learners_next).any(is_former_member);
+        has_valid_size && learners_do_not_vote && next_learners_are_outgoing && !keeps_former_member
     }
 
     /// Returns the membership that results from applying `change` from a log entry of `term`.
@@ -281,12 +322,12 @@ impl Membership {
     ///
     /// Fails if the change is invalid. Validation is deterministic, so every node ignores such a change.
     pub fn after(&self, change: &Change, term: Term) -> Result<Membership, ChangeError> {
-        let mut membership = self.clone();
+        let mut sets = self.0.clone();
         let steps = match change {
             Change::Leave if self.is_joint() => {
-                membership.0.outgoing.clear();
-                membership.0.learners.append(&mut membership.0.learners_next);
-                return Ok(membership);
+                sets.outgoing.clear();
+                sets.learners.append(&mut sets.learners_next);
+                return Ok(Membership(sets));
             }
             Change::Leave => return Err(ChangeError::NotJoint),
             Change::Steps(_) if self.is_joint() => return Err(ChangeError::UnderWay),
@@ -298,12 +339,14 @@ impl Membership {
             return Err(ChangeError::Steps);
         }
         if steps.len() > 1 {
-            membership.0.outgoing.clone_from(&self.0.voters);
+            // Enter joint consensus.
+            sets.outgoing.clone_from(self.voters());
         }
         for step in steps {
-            membership.apply_step(*step, term)?;
+            sets.apply_step(*step, term)?;
         }
-        if membership.0.voters.is_empty() {
+        let membership = Membership(sets);
+        if membership.voters().is_empty() {
             return Err(ChangeError::NoVoters);
         }
         if membership.members().count() > MEMBERS_MAX {
@@ -311,60 +354,6 @@ impl Membership {
         }
         assert!(membership.is_sound(), "a valid change keeps the membership consistent: {membership:?}");
         Ok(membership)
-    }
-
-    fn apply_step(&mut self, step: Step, term: Term) -> Result<(), ChangeError> {
-        match step {
-            Step::AddLearner(node) => {
-                if self.0.removed.contains(&node) {
-                    return Err(ChangeError::Removed(node));
-                }
-                if self.contains(node) {
-                    return Err(ChangeError::Member(node));
-                }
-                if self.0.suspended.get(&node).is_some_and(|suspended_in| term <= *suspended_in) {
-                    return Err(ChangeError::TooSoon(node));
-                }
-                self.0.suspended.remove(&node);
-                self.0.learners.insert(node);
-            }
-            Step::Promote(node) => {
-                if !self.0.learners.remove(&node) {
-                    return Err(ChangeError::NotALearner(node));
-                }
-                self.0.voters.insert(node);
-            }
-            Step::Demote(node) => {
-                if !self.0.voters.remove(&node) {
-                    return Err(ChangeError::NotAVoter(node));
-                }
-                let is_outgoing = self.0.outgoing.contains(&node);
-                let learners = if is_outgoing { &mut self.0.learners_next } else { &mut self.0.learners };
-                learners.insert(node);
-            }
-            Step::Remove(node) => {
-                let was_suspended = self.0.suspended.remove(&node).is_some();
-                let was_member = self.remove_member(node);
-                if !was_member && !was_suspended {
-                    return Err(ChangeError::NotAMember(node));
-                }
-                self.0.removed.insert(node);
-            }
-            Step::Suspend(node) => {
-                if !self.remove_member(node) {
-                    return Err(ChangeError::NotAMember(node));
-                }
-                self.0.suspended.insert(node, term);
-            }
-        }
-        Ok(())
-    }
-
-    /// Removes a voter or a learner. Returns whether the node was one.
-    fn remove_member(&mut self, node: NodeId) -> bool {
-        let was_voter = self.0.voters.remove(&node);
-        let was_learner = self.0.learners.remove(&node);
-        was_voter || was_learner
     }
 
     /// Converts the membership into the configuration of raft-rs, with sorted lists.
@@ -377,6 +366,69 @@ impl Membership {
             learners_next: to_ids(&self.0.learners_next),
             ..ConfState::default()
         }
+    }
+}
+
+impl MemberSets {
+    fn contains(&self, node: NodeId) -> bool {
+        self.voters.contains(&node) || self.outgoing.contains(&node) || self.learners.contains(&node)
+    }
+
+    /// Applies one step of a change whose log entry has `term`.
+    fn apply_step(&mut self, step: Step, term: Term) -> Result<(), ChangeError> {
+        match step {
+            Step::AddLearner(node) => {
+                if self.removed.contains(&node) {
+                    return Err(ChangeError::Removed(node));
+                }
+                if self.contains(node) {
+                    return Err(ChangeError::Member(node));
+                }
+                if self.suspended.get(&node).is_some_and(|suspension_term| term <= *suspension_term) {
+                    return Err(ChangeError::TooSoon(node));
+                }
+                self.suspended.remove(&node);
+                self.learners.insert(node);
+            }
+            Step::Promote(node) => {
+                if !self.learners.remove(&node) {
+                    return Err(ChangeError::NotALearner(node));
+                }
+                self.voters.insert(node);
+            }
+            Step::Demote(node) => {
+                if !self.voters.remove(&node) {
+                    return Err(ChangeError::NotAVoter(node));
+                }
+                if self.outgoing.contains(&node) {
+                    self.learners_next.insert(node);
+                } else {
+                    self.learners.insert(node);
+                }
+            }
+            Step::Remove(node) => {
+                let was_suspended = self.suspended.remove(&node).is_some();
+                let was_member = self.remove_member(node);
+                if !was_member && !was_suspended {
+                    return Err(ChangeError::NotAMember(node));
+                }
+                self.removed.insert(node);
+            }
+            Step::Suspend(node) => {
+                if !self.remove_member(node) {
+                    return Err(ChangeError::NotAMember(node));
+                }
+                self.suspended.insert(node, term);
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes a voter or a learner. Returns whether the node was one.
+    fn remove_member(&mut self, node: NodeId) -> bool {
+        let was_voter = self.voters.remove(&node);
+        let was_learner = self.learners.remove(&node);
+        was_voter || was_learner
     }
 }
 
@@ -418,24 +470,15 @@ impl Change {
         }
     }
 
-    /// Converts the change for raft-rs, where an empty change ends a joint membership.
+    /// Converts the change for raft-rs, where an empty change leaves joint consensus.
     pub(super) fn to_raft(&self) -> ConfChangeV2 {
         let mut conf_change = ConfChangeV2::default();
         let Change::Steps(steps) = self else { return conf_change };
-        let single = |step: &Step| {
-            let kind = match step {
-                Step::AddLearner(_) | Step::Demote(_) => ConfChangeType::AddLearnerNode,
-                Step::Promote(_) => ConfChangeType::AddNode,
-                Step::Remove(_) | Step::Suspend(_) => ConfChangeType::RemoveNode,
-            };
-            let mut single = ConfChangeSingle { node_id: step.node().value(), ..ConfChangeSingle::default() };
-            single.set_change_type(kind);
-            single
-        };
         if steps.len() > 1 {
+            // Enter joint consensus, and keep raft-rs from leaving it automatically.
             conf_change.set_transition(ConfChangeTransition::Explicit);
         }
-        conf_change.set_changes(steps.iter().map(single).collect());
+        conf_change.set_changes(steps.iter().map(|step| step.to_raft()).collect());
         conf_change
     }
 
@@ -445,13 +488,7 @@ impl Change {
         let Change::Steps(steps) = self else { return ENCODED_LEAVE.to_vec() };
         let mut bytes = Vec::with_capacity(steps.len() * STEP_BYTES);
         for step in steps {
-            bytes.push(match step {
-                Step::AddLearner(_) => 1,
-                Step::Promote(_) => 2,
-                Step::Demote(_) => 3,
-                Step::Remove(_) => 4,
-                Step::Suspend(_) => 5,
-            });
+            bytes.push(step.tag());
             bytes.extend(step.node().value().to_le_bytes());
         }
         bytes
@@ -462,22 +499,12 @@ impl Change {
         if bytes == ENCODED_LEAVE {
             return Some(Change::Leave);
         }
-        let (steps, trailing_bytes) = bytes.as_chunks::<STEP_BYTES>();
-        let decode_step = |[kind, node @ ..]: &[u8; STEP_BYTES]| {
-            let node = NodeId::new(u64::from_le_bytes(*node))?;
-            Some(match kind {
-                1 => Step::AddLearner(node),
-                2 => Step::Promote(node),
-                3 => Step::Demote(node),
-                4 => Step::Remove(node),
-                5 => Step::Suspend(node),
-                _ => return None,
-            })
-        };
+        let (encoded_steps, trailing_bytes) = bytes.as_chunks::<STEP_BYTES>();
         if !trailing_bytes.is_empty() {
             return None;
         }
-        steps.iter().map(decode_step).collect::<Option<Vec<Step>>>().map(Change::Steps)
+        let steps = encoded_steps.iter().map(Step::decode).collect::<Option<Vec<Step>>>()?;
+        Some(Change::Steps(steps))
     }
 }
 
