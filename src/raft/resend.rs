@@ -66,7 +66,7 @@ impl Raft {
         if let Some(state) = state_to_restore {
             self.restore_progress_state(from, state);
             if is_first_since_heartbeat {
-                self.probe_log_end(from);
+                self.query_log_end(from);
             }
         }
     }
@@ -162,7 +162,7 @@ impl Raft {
     }
 
     /// Sends an append without entries, which arrives after those in flight.
-    fn probe_log_end(&mut self, to: NodeId) {
+    fn query_log_end(&mut self, to: NodeId) {
         let Some(progress) = self.progress_mut(to) else { return };
         let previous_index = progress.next_idx - 1;
         self.send_empty_append(to, previous_index);
