@@ -22,31 +22,31 @@ pub struct Trace {
     hash: u64,
     record_count: u64,
     /// Whether events are recorded at all.
-    is_on: bool,
+    is_enabled: bool,
     text_writer: Option<Box<dyn Write + Send>>,
     picture: Option<SharedPicture>,
 }
 
 impl Trace {
-    /// Creates an empty trace. `text` gets a line for each record, and `picture` gets all records.
-    pub fn new(text: Option<Box<dyn Write + Send>>, picture: Option<SharedPicture>) -> Trace {
+    /// Creates an empty trace. `text_writer` gets a line for each record, and `picture` gets all records.
+    pub fn new(text_writer: Option<Box<dyn Write + Send>>, picture: Option<SharedPicture>) -> Trace {
         Trace {
             hash: xxh3_64_with_seed(&[], TRACE_FORMAT),
             record_count: 0,
-            is_on: true,
-            text_writer: text,
+            is_enabled: true,
+            text_writer,
             picture,
         }
     }
 
     /// Creates a trace that records nothing.
     pub fn off() -> Trace {
-        Trace { is_on: false, ..Trace::new(None, None) }
+        Trace { is_enabled: false, ..Trace::new(None, None) }
     }
 
     /// Turns the trace off if `is_disabled`.
     pub fn disabled_if(self, is_disabled: bool) -> Trace {
-        Trace { is_on: self.is_on && !is_disabled, ..self }
+        Trace { is_enabled: self.is_enabled && !is_disabled, ..self }
     }
 
     /// Adds something to the picture, if there is one, that is not part of the trace.
@@ -56,29 +56,29 @@ impl Trace {
         }
     }
 
-    /// Adds a record for an event at the simulated time `at`, in nanoseconds.
-    pub fn record(&mut self, at: u64, record: &Record<'_>) {
-        if !self.is_on {
+    /// Adds a record for an event at the simulated time `at_ns`, in nanoseconds.
+    pub fn record(&mut self, at_ns: u64, record: &Record<'_>) {
+        if !self.is_enabled {
             return;
         }
-        self.draw(|picture| picture.record(at, record));
-        self.add(at, &codec::encode(&(at, record)), format_args!("{record:?}"));
+        self.draw(|picture| picture.add_record(at_ns, record));
+        self.append(at_ns, &codec::encode(&(at_ns, record)), format_args!("{record:?}"));
     }
 
     /// Adds a record in words, for protocols whose types are not known here.
-    pub fn record_text(&mut self, at: u64, description: fmt::Arguments<'_>) {
-        if !self.is_on {
+    pub fn record_text(&mut self, at_ns: u64, description: fmt::Arguments<'_>) {
+        if !self.is_enabled {
             return;
         }
         let description = description.to_string();
-        self.add(at, &codec::encode(&(at, &description)), format_args!("{description}"));
+        self.append(at_ns, &codec::encode(&(at_ns, &description)), format_args!("{description}"));
     }
 
-    fn add(&mut self, at: u64, encoded: &[u8], description: fmt::Arguments<'_>) {
+    fn append(&mut self, at_ns: u64, encoded: &[u8], description: fmt::Arguments<'_>) {
         self.hash = xxh3_64_with_seed(encoded, self.hash);
         self.record_count += 1;
-        if let Some(text) = &mut self.text_writer {
-            let written = writeln!(text, "{at:>14} {:016x} {description}", self.hash);
+        if let Some(text_writer) = &mut self.text_writer {
+            let written = writeln!(text_writer, "{at_ns:>14} {:016x} {description}", self.hash);
             if let Err(error) = written {
                 tracing::error!("the trace cannot be written: {error}");
                 self.text_writer = None;

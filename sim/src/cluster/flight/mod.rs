@@ -208,6 +208,6 @@ impl<'a> ReplayTrace<'a> {
     fn record_state(&mut self, node: &Node<StandIn>) {
         let at = self.elapsed_nanos();
         let node_id = self.node_id.value();
-        self.trace.draw(|timeline| timeline.settled(at, node_id, NodeView::of(node)));
+        self.trace.draw(|timeline| timeline.add_node_view(at, node_id, NodeView::from_node(node)));
     }
 }

@@ -26,7 +26,7 @@ pub fn find_inevitable_time<A: Application>(
 ) -> Answer {
     // The type of the application is erased, so that the world is compiled only once.
     let new_erased_app = || Erased::new(new_app());
-    search(violated_at, question, &|redraw_at, attempt| {
+    locate_cause(violated_at, question, &|redraw_at, attempt| {
         violates_after_redraw(scenario, &new_erased_app, rule, redraw_at, attempt, &question.ignored)
     })
 }

@@ -139,7 +139,7 @@ impl Shrink for Scenario {
     }
 
     /// Checks that a smaller cluster can still survive the faults.
-    fn is_within_budget(&self) -> bool {
+    fn is_within_fault_budget(&self) -> bool {
         let removes_all_voters = |window: &Window| {
             let removed_count =
                 if let Fault::JointRemoval { nodes } = &window.fault { nodes.len() } else { 0 };

@@ -245,7 +245,7 @@ impl<P: Protocol> Run<'_, P> {
     /// Checks the invariants for the end of a run: those of the protocol, linearizability, and liveness.
     fn check_final_invariants(&mut self) -> Verdict {
         self.protocol.check_end(&self.world)?;
-        let register_calls = registers::calls(&self.protocol, &self.world);
+        let register_calls = registers::collect_calls(&self.protocol, &self.world);
         match registers::check(register_calls) {
             Ok(verdict) => verdict?,
             Err(Undecided { .. }) => self.report.undecided = true,

@@ -348,7 +348,7 @@ impl<P: Explorable> State<P> {
 
     /// Checks linearizability. If nothing is left to do, also checks the invariants for the end of a run.
     fn check_linearizability_and_end(&self) -> Verdict {
-        let register_calls = registers::calls(&self.protocol, &self.world);
+        let register_calls = registers::collect_calls(&self.protocol, &self.world);
         // An error means that the check has reached its step limit, which does not happen with so few calls.
         if let Ok(verdict) = registers::check(register_calls) {
             verdict?;

@@ -13,7 +13,7 @@ const NEVER_RETURNED: u64 = u64::MAX;
 pub(super) type Call = (Range<u64>, RegisterCall);
 
 /// Returns all requests that are calls of registers.
-pub(super) fn calls<P: Protocol>(protocol: &P, world: &World<P>) -> Vec<Call> {
+pub(super) fn collect_calls<P: Protocol>(protocol: &P, world: &World<P>) -> Vec<Call> {
     let calls = world.requests.iter().filter_map(|request| {
         let (returned_at, reply) = match &request.reply {
             Some((at, reply)) => (at.as_nanos(), Some(reply)),

@@ -10,7 +10,7 @@ use crate::kit::faults::{self, Window};
 use crate::kit::search::shrink::Shrink;
 
 /// Version of the file format.
-const FORMAT: u64 = 1;
+const FORMAT_VERSION: u64 = 1;
 
 /// Kinds of faults that the engine can simulate for any protocol.
 pub const KINDS: &[FaultKind] = &[
@@ -54,7 +54,7 @@ pub enum ScenarioError {
     #[error("not a scenario: {0}")]
     Syntax(#[from] serde_json::Error),
     /// The file has a format version that this simulator does not support.
-    #[error("the scenario has format {0}, and this simulator reads format {FORMAT}")]
+    #[error("the scenario has format {0}, and this simulator reads format {FORMAT_VERSION}")]
     Format(u64),
     /// A value is outside its range.
     #[error("the scenario is invalid: {0}")]
@@ -70,11 +70,13 @@ impl Scenario {
     pub fn draw<P: Protocol>(protocol: &P, seed: u64) -> Scenario {
         let setting = protocol.setting();
         setting.assert_valid();
-        let root_seed = Seed::new(seed).child("protocol scenario", 0);
-        let nodes = root_seed.stream("nodes", 0).between(*setting.nodes.start(), *setting.nodes.end() + 1);
+        let scenario_seed = Seed::new(seed).child("protocol scenario", 0);
+        let node_count =
+            scenario_seed.stream("nodes", 0).between(*setting.nodes.start(), *setting.nodes.end() + 1);
         let kinds: Vec<FaultKind> = KINDS.iter().copied().filter(|kind| protocol.survives(*kind)).collect();
-        let faults = faults::bursts(root_seed.stream("faults", 0), &kinds, nodes, setting.faults_until);
-        Scenario { format: FORMAT, seed, nodes, faults }
+        let faults =
+            faults::bursts(scenario_seed.stream("faults", 0), &kinds, node_count, setting.faults_until);
+        Scenario { format: FORMAT_VERSION, seed, nodes: node_count, faults }
     }
 
     /// Parses and validates the output of [`to_text`](Scenario::to_text) or [`to_line`](Scenario::to_line).
@@ -84,7 +86,7 @@ impl Scenario {
     /// [`ScenarioError`], if the text is not a valid scenario for this protocol.
     pub fn parse<P: Protocol>(protocol: &P, text: &str) -> Result<Scenario, ScenarioError> {
         let scenario: Scenario = serde_json::from_str(text)?;
-        if scenario.format != FORMAT {
+        if scenario.format != FORMAT_VERSION {
             return Err(ScenarioError::Format(scenario.format));
         }
         scenario.validate(protocol).map_err(ScenarioError::Invalid)?;

@@ -10,9 +10,9 @@ use rivven_cluster::primitives::lock;
 use super::engine::{Reseed, run_with_reseed};
 use super::{Answer, Protocol, Question, Report, Scenario, Trace, Violation, run};
 use crate::kit::faults::Effects;
-use crate::kit::search::inevitable::search;
+use crate::kit::search::inevitable::locate_cause;
 use crate::kit::search::shrink::{Shrunk, shrink_any};
-use crate::kit::search::{COVERING_SEEDS, UNSHARDED, each_seed, processors};
+use crate::kit::search::{COVERAGE_SEEDS_MIN, UNSHARDED, each_seed, processors};
 
 /// The seeds that a [`sweep`] runs. A range such as `1..=100` converts into it.
 #[derive(Clone, Debug)]
@@ -78,7 +78,7 @@ impl Summary {
     /// The result is empty after fewer than 800 seeds, which may be too few to reach every mark.
     #[must_use]
     pub fn missed_marks(&self) -> Vec<&'static str> {
-        if self.seeds < COVERING_SEEDS {
+        if self.seeds < COVERAGE_SEEDS_MIN {
             return Vec::new();
         }
         let missed_marks = self.marks.iter().filter(|(_, count)| **count == 0);
@@ -117,7 +117,7 @@ pub fn shrink<P: Protocol>(
     let violation = run(protocol, scenario, Trace::off()).violation?;
     let rule = violation.rule.clone();
     let allowed_node_counts = protocol.setting().nodes;
-    let fails = |scenario: &Scenario| {
+    let find_failure = |scenario: &Scenario| {
         if !allowed_node_counts.contains(&scenario.nodes) {
             return None;
         }
@@ -125,7 +125,7 @@ pub fn shrink<P: Protocol>(
         let violation = report.violation?;
         (violation.rule == rule).then_some((violation, report.simulated))
     };
-    Some(shrink_any(scenario, violation, runs_max, &fails))
+    Some(shrink_any(scenario, violation, runs_max, &find_failure))
 }
 
 /// Finds the moment at which the violation of a scenario became inevitable.
@@ -144,7 +144,7 @@ pub fn inevitable<P: Protocol + Sync>(
         let report = run_with_reseed(protocol, scenario, Trace::off(), Some(Reseed { at, seed }));
         report.violation.is_some_and(|violation| violation.rule == rule)
     };
-    Some(search(report.simulated, question, &violates))
+    Some(locate_cause(report.simulated, question, &violates))
 }
 
 /// Returns the source code of a regression test for a failing scenario.

@@ -14,7 +14,7 @@ use super::drawing::MessageTag;
 use super::limits::Explorer;
 use crate::kit::faults::FaultKind;
 use crate::kit::linearizability::RegisterCall;
-use crate::kit::runtime::clock::Skew;
+use crate::kit::runtime::clock::LocalClock;
 
 /// The input type of a protocol's machine.
 pub type Input<P> = <<P as Protocol>::Machine as Machine>::Input;
@@ -149,8 +149,8 @@ impl<P: Protocol> World<P> {
     ///
     /// If there is no such node.
     #[must_use]
-    pub fn records(&self, node: u64) -> &[P::Record] {
-        self.nodes[index_of(node)].disk.records()
+    pub fn records(&self, node_number: u64) -> &[P::Record] {
+        self.nodes[index_of(node_number)].disk.records()
     }
 
     /// Returns all requests so far, in the order of their IDs. The first one has the ID 1.
@@ -175,21 +175,24 @@ impl<P: Protocol> World<P> {
     }
 
     /// Asserts that the receiver of a message exists.
-    pub(super) fn assert_node_exists(&self, node: u64) {
+    pub(super) fn assert_node_exists(&self, node_number: u64) {
         let node_count = self.nodes.len();
         assert!(
-            usize::try_from(node).is_ok_and(|node| (1..=node_count).contains(&node)),
-            "a message goes to node {node}, but there are {node_count} nodes"
+            usize::try_from(node_number).is_ok_and(|node_number| (1..=node_count).contains(&node_number)),
+            "a message goes to node {node_number}, but there are {node_count} nodes"
         );
     }
 
-    pub(super) fn node_mut(&mut self, node: u64) -> &mut Node<P> {
-        &mut self.nodes[index_of(node)]
+    pub(super) fn node_mut(&mut self, node_number: u64) -> &mut Node<P> {
+        &mut self.nodes[index_of(node_number)]
     }
 }
 
-fn index_of(node: u64) -> usize {
-    usize::try_from(node).ok().and_then(|node| node.checked_sub(1)).expect("nodes are numbered from 1")
+fn index_of(node_number: u64) -> usize {
+    usize::try_from(node_number)
+        .ok()
+        .and_then(|node_number| node_number.checked_sub(1))
+        .expect("nodes are numbered from 1")
 }
 
 /// The hardware of a node. It outlives the processes that run on it.
@@ -203,7 +206,7 @@ pub(super) struct Node<P: Protocol> {
     /// they began.
     pub(super) last_sync_ends_at_ns: u64,
     /// Converts between the time of the world and that of the node.
-    pub(super) clock: Skew,
+    pub(super) clock: LocalClock,
     /// Faults that keep the node down. A fault is identified by its index in the plan, here and below.
     pub(super) crash_faults: BTreeSet<usize>,
     /// Loss of power that has begun, and waits for a write before it stops the node.
@@ -219,7 +222,7 @@ impl<P: Protocol> Node<P> {
             process_count: 0,
             disk: Disk::default(),
             last_sync_ends_at_ns: 0,
-            clock: Skew::start(0),
+            clock: LocalClock::starting_at(0),
             crash_faults: BTreeSet::new(),
             pending_power_loss: None,
             slow_sync_fault: None,

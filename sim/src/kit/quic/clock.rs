@@ -17,8 +17,8 @@ thread_local! {
 
 /// Sets the simulated time of this thread, in nanoseconds. turmoil's time no longer counts on it.
 #[cfg(feature = "application")]
-pub(crate) fn set_sim_nanos(now: u64) {
-    SIMULATED_NANOS.set(Some(now));
+pub(crate) fn set_sim_nanos(now_ns: u64) {
+    SIMULATED_NANOS.set(Some(now_ns));
 }
 
 /// Returns the simulated time since the start of the run, in nanoseconds. It is 0 outside of a simulation.

@@ -19,12 +19,12 @@ use rustls::{Error, NamedGroup, PeerMisbehaved};
 use x25519_dalek::{X25519_BASEPOINT_BYTES, x25519};
 
 thread_local! {
-    static STREAM: RefCell<Option<Stream>> = const { RefCell::new(None) };
+    static RNG: RefCell<Option<Stream>> = const { RefCell::new(None) };
 }
 
 /// Seeds the random stream of a run. It determines all random numbers of TLS on this thread.
 pub(crate) fn begin(seed: Seed) {
-    STREAM.set(Some(seed.stream("tls", 0)));
+    RNG.set(Some(seed.stream("tls", 0)));
 }
 
 /// Returns a rustls crypto provider that takes its random numbers from the seed of the run.
@@ -46,7 +46,7 @@ struct SeededRandom;
 
 impl SecureRandom for SeededRandom {
     fn fill(&self, bytes: &mut [u8]) -> Result<(), GetRandomFailed> {
-        STREAM.with_borrow_mut(|stream| {
+        RNG.with_borrow_mut(|stream| {
             stream.as_mut().ok_or(GetRandomFailed)?.fill(bytes);
             Ok(())
         })

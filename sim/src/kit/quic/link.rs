@@ -18,8 +18,8 @@ use tokio::runtime::Handle;
 use turmoil::net::UdpSocket;
 
 use super::clock::sim_nanos;
-use super::plan::Plan;
-use super::socket::{AlwaysWritable, Datagrams, SimSocket};
+use super::plan::FaultPlan;
+use super::socket::{AlwaysWritable, DatagramNetwork, SimSocket};
 use crate::kit::runtime::MICROSECOND;
 
 /// Maximum length of a packet on turmoil's network: the time of sending and the delay, 8 bytes each, then the datagram.
@@ -27,15 +27,15 @@ const PACKET_BYTES_MAX: usize = 16 + 65_535;
 
 /// UDP socket for quinn on a turmoil host.
 pub(super) struct LinkSocket {
-    mailbox: SimSocket,
-    datagrams: Datagrams,
-    plan: Arc<Plan>,
+    sim_socket: SimSocket,
+    network: DatagramNetwork,
+    fault_plan: Arc<FaultPlan>,
     turmoil_socket: Arc<UdpSocket>,
-    arrivals: Mutex<Arrivals>,
+    reader: Mutex<PacketReader>,
 }
 
 /// Receives the packets that turmoil has delivered.
-struct Arrivals {
+struct PacketReader {
     /// Completes when a packet can be read.
     readable: Pin<Box<dyn Future<Output = io::Result<()>> + Send>>,
     buffer: Vec<u8>,
@@ -44,24 +44,24 @@ struct Arrivals {
 impl LinkSocket {
     /// Binds `port` (0 for any free port) on the current turmoil host, which has this address.
     pub(super) fn bind(
-        address: IpAddr,
+        ip: IpAddr,
         port: u16,
-        datagrams: Datagrams,
-        plan: Arc<Plan>,
+        network: DatagramNetwork,
+        fault_plan: Arc<FaultPlan>,
     ) -> io::Result<LinkSocket> {
-        let wildcard_address: IpAddr =
-            if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let wildcard_ip: IpAddr =
+            if ip.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
         // A node opens its sockets synchronously.
         let Poll::Ready(turmoil_socket) =
-            pin!(UdpSocket::bind((wildcard_address, port))).poll(&mut Context::from_waker(Waker::noop()))
+            pin!(UdpSocket::bind((wildcard_ip, port))).poll(&mut Context::from_waker(Waker::noop()))
         else {
             unreachable!("turmoil binds a socket at once");
         };
         let turmoil_socket = Arc::new(turmoil_socket?);
-        let mailbox = SimSocket::bind(address, turmoil_socket.local_addr()?.port(), datagrams.clone())?;
-        let arrivals =
-            Arrivals { readable: wait_readable(&turmoil_socket), buffer: vec![0; PACKET_BYTES_MAX] };
-        Ok(LinkSocket { mailbox, datagrams, plan, turmoil_socket, arrivals: Mutex::new(arrivals) })
+        let sim_socket = SimSocket::bind(ip, turmoil_socket.local_addr()?.port(), network.clone())?;
+        let reader =
+            PacketReader { readable: wait_readable(&turmoil_socket), buffer: vec![0; PACKET_BYTES_MAX] };
+        Ok(LinkSocket { sim_socket, network, fault_plan, turmoil_socket, reader: Mutex::new(reader) })
     }
 
     /// Puts a packet that turmoil has delivered into the mailbox.
@@ -74,7 +74,7 @@ impl LinkSocket {
         let delay_micros = u64::from_le_bytes(*delay_micros);
         // The hosts run one after the other in each tick, so a datagram can arrive before the time when it was sent.
         let due_at_ns = sent_at_ns.max(sim_nanos()).saturating_add(delay_micros.saturating_mul(MICROSECOND));
-        self.datagrams.deliver(from, self.mailbox.address, due_at_ns, datagram);
+        self.network.deliver(from, self.sim_socket.address, due_at_ns, datagram);
     }
 }
 
@@ -95,11 +95,11 @@ impl AsyncUdpSocket for LinkSocket {
         if !turmoil::in_simulation() || Handle::try_current().is_err() {
             return Ok(());
         }
-        let now = sim_nanos();
-        self.plan.advance(now);
+        let now_ns = sim_nanos();
+        self.fault_plan.apply_due_changes(now_ns);
         let to = transmit.destination;
-        self.datagrams.send(self.mailbox.address, to, transmit.contents, |delay_micros, datagram| {
-            let packet = [&now.to_le_bytes()[..], &delay_micros.to_le_bytes(), datagram].concat();
+        self.network.send(self.sim_socket.address, to, transmit.contents, |delay_micros, datagram| {
+            let packet = [&now_ns.to_le_bytes()[..], &delay_micros.to_le_bytes(), datagram].concat();
             let _ = self.turmoil_socket.try_send_to(&packet, to);
         });
         Ok(())
@@ -111,18 +111,18 @@ impl AsyncUdpSocket for LinkSocket {
         bufs: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let mut arrivals = lock(&self.arrivals);
-        while arrivals.readable.as_mut().poll(cx).is_ready() {
-            while let Ok((length, from)) = self.turmoil_socket.try_recv_from(&mut arrivals.buffer) {
-                self.enqueue_packet(from, &arrivals.buffer[..length]);
+        let mut reader = lock(&self.reader);
+        while reader.readable.as_mut().poll(cx).is_ready() {
+            while let Ok((length, from)) = self.turmoil_socket.try_recv_from(&mut reader.buffer) {
+                self.enqueue_packet(from, &reader.buffer[..length]);
             }
-            arrivals.readable = wait_readable(&self.turmoil_socket);
+            reader.readable = wait_readable(&self.turmoil_socket);
         }
-        self.mailbox.poll_recv(cx, bufs, meta)
+        self.sim_socket.poll_recv(cx, bufs, meta)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.mailbox.address)
+        Ok(self.sim_socket.address)
     }
 
     fn may_fragment(&self) -> bool {
@@ -132,6 +132,6 @@ impl AsyncUdpSocket for LinkSocket {
 
 impl fmt::Debug for LinkSocket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LinkSocket").field("address", &self.mailbox.address).finish_non_exhaustive()
+        f.debug_struct("LinkSocket").field("address", &self.sim_socket.address).finish_non_exhaustive()
     }
 }

@@ -79,8 +79,8 @@ use rivven_cluster::rng::Seed;
 
 pub use self::entropy::provider;
 use self::link::LinkSocket;
-use self::plan::Plan;
-use self::socket::Datagrams;
+use self::plan::FaultPlan;
+use self::socket::DatagramNetwork;
 use crate::kit::faults::{self, Effects, Fault, FaultKind, Host, NODES_MAX_LARGE, NetworkFaults, WorldKind};
 use crate::kit::trace::Trace;
 
@@ -98,9 +98,9 @@ pub struct Network {
     seed: Seed,
     /// Names of the hosts. Faults refer to them by number, from 1.
     hosts: Arc<[String]>,
-    datagrams: Datagrams,
+    datagram_network: DatagramNetwork,
     /// The faults, which begin and end as time advances.
-    plan: Arc<Plan>,
+    fault_plan: Arc<FaultPlan>,
     effects: Arc<Mutex<Effects>>,
     trace: Arc<Mutex<Trace>>,
     /// Number of endpoints and client configurations so far. Each has its own random numbers.
@@ -127,19 +127,29 @@ impl Network {
             Arc::new(Mutex::new(NetworkFaults::new(seed.child("weather", 0), host_count, LATENCY_MICROS)));
         let effects = Arc::default();
         let trace = Arc::new(Mutex::new(Trace::new(None, None)));
-        let datagrams = Datagrams::new(Arc::clone(&network_faults), Arc::clone(&effects), Arc::clone(&trace));
-        let plan = Arc::new(Plan::new(network_faults, Arc::clone(&trace)));
+        let datagram_network =
+            DatagramNetwork::new(Arc::clone(&network_faults), Arc::clone(&effects), Arc::clone(&trace));
+        let fault_plan = Arc::new(FaultPlan::new(network_faults, Arc::clone(&trace)));
         let seed_tls_once = Arc::new(Once::new());
-        Network { seed, hosts, datagrams, plan, effects, trace, config_count: Arc::default(), seed_tls_once }
+        Network {
+            seed,
+            hosts,
+            datagram_network,
+            fault_plan,
+            effects,
+            trace,
+            config_count: Arc::default(),
+            seed_tls_once,
+        }
     }
 
-    /// Adds a fault that is active `during` this range, in milliseconds since the start of the simulation.
+    /// Adds a fault that is active `during_ms` this range, in milliseconds since the start of the simulation.
     ///
     /// # Panics
     ///
     /// If the fault does not affect datagrams, has a number that is out of range, or names a host that does not exist.
     #[must_use]
-    pub fn with_fault(self, during: Range<u64>, fault: Fault) -> Network {
+    pub fn with_fault(self, during_ms: Range<u64>, fault: Fault) -> Network {
         assert!(affects_datagrams(fault.kind()), "{} is not a datagram fault", fault.kind());
         assert!(fault.has_sound_sizes(), "a number of {fault:?} is out of range");
         let host_numbers = 1..=self.host_count();
@@ -147,7 +157,7 @@ impl Network {
             fault.nodes().iter().all(|node| host_numbers.contains(node)),
             "{fault:?} names a host that is not among {host_numbers:?}"
         );
-        self.plan.add(during.start, during.end, fault);
+        self.fault_plan.add(during_ms.start, during_ms.end, fault);
         self
     }
 
@@ -159,19 +169,19 @@ impl Network {
         // This also draws kinds that do not affect datagrams, and discards them afterwards. A narrower set would change the
         // faults of every seed.
         let may_be_drawn = |kind: FaultKind| kind.is_of(WorldKind::Turmoil) && !kind.needs_segments();
-        let mut faults = burst_plan.fill_with_bursts(self.seed.stream("plan", 0), may_be_drawn);
-        faults.retain(|window| affects_datagrams(window.fault.kind()));
-        for window in faults {
-            self.plan.add(window.begins, window.ends, window.fault);
+        let mut windows = burst_plan.fill_with_bursts(self.seed.stream("plan", 0), may_be_drawn);
+        windows.retain(|window| affects_datagrams(window.fault.kind()));
+        for window in windows {
+            self.fault_plan.add(window.begins, window.ends, window.fault);
         }
         self
     }
 
-    /// Writes a line for each datagram and each fault to `text`. The first line that differs between two runs shows
+    /// Writes a line for each datagram and each fault to `writer`. The first line that differs between two runs shows
     /// where they diverge.
     #[must_use]
-    pub fn with_trace(self, text: Box<dyn Write + Send>) -> Network {
-        *lock(&self.trace) = Trace::new(Some(text), None);
+    pub fn with_trace(self, writer: Box<dyn Write + Send>) -> Network {
+        *lock(&self.trace) = Trace::new(Some(writer), None);
         self
     }
 
@@ -207,7 +217,7 @@ impl Network {
             io::Error::new(io::ErrorKind::NotFound, reason)
         })?;
         let socket = self.socket(host, port)?;
-        let (server_config, client_config) = tls::configure(self.seed, &self.hosts)?;
+        let (server_config, client_config) = tls::self_signed_configs(self.seed, &self.hosts)?;
         let server_config = self.server_config(server_config)?;
         let client_config = self.client_config(client_config)?;
         let endpoint_config = tls::endpoint_config(self.seed, host_number, self.next_config_number());
@@ -223,8 +233,8 @@ impl Network {
     /// # Errors
     ///
     /// If the configuration has no cipher suite for QUIC.
-    pub fn server_config(&self, tls: rustls::ServerConfig) -> io::Result<quinn::ServerConfig> {
-        tls::server_config(self.seed, tls)
+    pub fn server_config(&self, tls_config: rustls::ServerConfig) -> io::Result<quinn::ServerConfig> {
+        tls::server_config(self.seed, tls_config)
     }
 
     /// Converts a TLS configuration into a quinn client configuration whose connection IDs are derived from the seed.
@@ -232,8 +242,8 @@ impl Network {
     /// # Errors
     ///
     /// If the configuration has no cipher suite for QUIC.
-    pub fn client_config(&self, tls: rustls::ClientConfig) -> io::Result<quinn::ClientConfig> {
-        tls::client_config(self.seed, self.next_config_number(), tls)
+    pub fn client_config(&self, tls_config: rustls::ClientConfig) -> io::Result<quinn::ClientConfig> {
+        tls::client_config(self.seed, self.next_config_number(), tls_config)
     }
 
     /// Returns the hash of all datagrams and faults so far. It is the same in each run of a seed.
@@ -251,14 +261,14 @@ impl Network {
     /// Opens a socket on the current turmoil host, whose name is `host`. An unknown host counts as a client.
     pub(crate) fn socket(&self, host: &str, port: u16) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         for (host_number, name) in (1..).zip(&*self.hosts) {
-            self.datagrams.register_host(turmoil::lookup(name.as_str()), Host(host_number));
+            self.datagram_network.register_host(turmoil::lookup(name.as_str()), Host(host_number));
         }
         self.seed_tls_once.call_once(|| entropy::begin(self.seed));
         Ok(Arc::new(LinkSocket::bind(
             turmoil::lookup(host),
             port,
-            self.datagrams.clone(),
-            Arc::clone(&self.plan),
+            self.datagram_network.clone(),
+            Arc::clone(&self.fault_plan),
         )?))
     }
 

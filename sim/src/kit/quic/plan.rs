@@ -10,7 +10,7 @@ use crate::kit::runtime::event_queue::Queue;
 use crate::kit::trace::{Record, Trace};
 
 /// Fault plan of a run: the active faults of the network, and the starts and ends that are still to come.
-pub(super) struct Plan {
+pub(super) struct FaultPlan {
     network_faults: Arc<Mutex<NetworkFaults>>,
     trace: Arc<Mutex<Trace>>,
     schedule: Mutex<Schedule>,
@@ -21,7 +21,7 @@ struct Schedule {
     /// Starts and ends of faults that are still to come, by time in milliseconds.
     queue: Queue<FaultChange>,
     /// Number of faults that were added. It is also the ID of the last one.
-    faults: u64,
+    fault_count: u64,
 }
 
 /// The start or the end of a fault.
@@ -30,22 +30,22 @@ struct FaultChange {
     begins: bool,
 }
 
-impl Plan {
-    pub(super) fn new(network_faults: Arc<Mutex<NetworkFaults>>, trace: Arc<Mutex<Trace>>) -> Plan {
-        Plan { network_faults, trace, schedule: Mutex::default() }
+impl FaultPlan {
+    pub(super) fn new(network_faults: Arc<Mutex<NetworkFaults>>, trace: Arc<Mutex<Trace>>) -> FaultPlan {
+        FaultPlan { network_faults, trace, schedule: Mutex::default() }
     }
 
     /// Adds a fault that lasts from `begins_ms` to `ends_ms`, in milliseconds.
     pub(super) fn add(&self, begins_ms: u64, ends_ms: u64, fault: Fault) {
         let mut schedule = lock(&self.schedule);
-        schedule.faults += 1;
-        let window = Window { id: schedule.faults, begins: begins_ms, ends: ends_ms, fault };
+        schedule.fault_count += 1;
+        let window = Window { id: schedule.fault_count, begins: begins_ms, ends: ends_ms, fault };
         schedule.queue.push(begins_ms, FaultChange { window: window.clone(), begins: true });
         schedule.queue.push(ends_ms, FaultChange { window, begins: false });
     }
 
     /// Starts and ends all faults that are due at `now_ns`, in nanoseconds.
-    pub(super) fn advance(&self, now_ns: u64) {
+    pub(super) fn apply_due_changes(&self, now_ns: u64) {
         let mut schedule = lock(&self.schedule);
         while schedule.queue.next_at().is_some_and(|at_ms| at_ms <= now_ns / MILLISECOND) {
             let Some((at_ms, FaultChange { window, begins })) = schedule.queue.pop() else { return };

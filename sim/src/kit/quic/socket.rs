@@ -32,7 +32,7 @@ const EPHEMERAL_PORT_MIN: u16 = 40_000;
 
 /// The network that all sockets of a run share: its faults, its trace, and the datagrams in flight.
 #[derive(Clone)]
-pub(crate) struct Datagrams {
+pub(crate) struct DatagramNetwork {
     network_faults: Arc<Mutex<NetworkFaults>>,
     effects: Arc<Mutex<Effects>>,
     trace: Arc<Mutex<Trace>>,
@@ -65,7 +65,7 @@ struct Mailbox {
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 struct ArrivalOrder {
     /// Time in nanoseconds.
-    due_at: u64,
+    due_at_ns: u64,
     sequence: u64,
 }
 
@@ -74,18 +74,18 @@ struct Datagram {
     bytes: Vec<u8>,
 }
 
-impl Datagrams {
+impl DatagramNetwork {
     pub(crate) fn new(
         network_faults: Arc<Mutex<NetworkFaults>>,
         effects: Arc<Mutex<Effects>>,
         trace: Arc<Mutex<Trace>>,
-    ) -> Datagrams {
-        Datagrams { network_faults, effects, trace, sockets: Arc::default() }
+    ) -> DatagramNetwork {
+        DatagramNetwork { network_faults, effects, trace, sockets: Arc::default() }
     }
 
     /// Sets the IP address of a host.
-    pub(crate) fn register_host(&self, address: IpAddr, host: Host) {
-        lock(&self.sockets).hosts.insert(address, host);
+    pub(crate) fn register_host(&self, ip: IpAddr, host: Host) {
+        lock(&self.sockets).hosts.insert(ip, host);
     }
 
     /// Discards all datagrams that are sent from now until [`end_process`](Self::end_process) has dropped the running process.
@@ -94,14 +94,14 @@ impl Datagrams {
         lock(&self.sockets).is_muted = true;
     }
 
-    /// Drops the process of the host at `address` without letting it send, and frees all ports of that host.
+    /// Drops the process of the host at `ip` without letting it send, and frees all ports of that host.
     #[cfg(feature = "application")]
-    pub(crate) fn end_process(&self, address: IpAddr, drop_process: impl FnOnce()) {
+    pub(crate) fn end_process(&self, ip: IpAddr, drop_process: impl FnOnce()) {
         self.mute();
         drop_process();
         let mut sockets = lock(&self.sockets);
         sockets.is_muted = false;
-        sockets.bound_addresses.retain(|bound| bound.ip() != address);
+        sockets.bound_addresses.retain(|bound| bound.ip() != ip);
     }
 
     /// Decides whether and when a datagram arrives, and adds it to the trace.
@@ -125,11 +125,11 @@ impl Datagrams {
         };
         let length = datagram.len();
         let bytes_hash = xxh3_64(datagram);
-        let now = sim_nanos();
+        let now_ns = sim_nanos();
         let fate =
-            lock(&self.network_faults).fate(source, destination, length, now, &mut lock(&self.effects));
+            lock(&self.network_faults).fate(source, destination, length, now_ns, &mut lock(&self.effects));
         let record = Record::Datagram { from: source, to: destination, length, bytes: bytes_hash, fate };
-        lock(&self.trace).record(now, &record);
+        lock(&self.trace).record(now_ns, &record);
         let Fate::Delivered { delay: delay_micros, again: duplicate_delay_micros, damage, .. } = fate else {
             return;
         };
@@ -147,7 +147,7 @@ impl Datagrams {
     pub(crate) fn deliver(&self, from: SocketAddr, to: SocketAddr, due_at_ns: u64, datagram: &[u8]) {
         let mut sockets = lock(&self.sockets);
         sockets.last_sequence += 1;
-        let order = ArrivalOrder { due_at: due_at_ns, sequence: sockets.last_sequence };
+        let order = ArrivalOrder { due_at_ns, sequence: sockets.last_sequence };
         let mailbox = sockets.mailboxes.entry(to).or_default();
         mailbox.in_flight.insert(order, Datagram { sender: from, bytes: datagram.to_vec() });
         if let Some(waker) = mailbox.waker.take() {
@@ -175,7 +175,8 @@ impl Datagrams {
         sockets.bound_addresses.insert(address);
         // Datagrams that were due while no socket was bound to the address are lost.
         let mailbox = sockets.mailboxes.entry(address).or_default();
-        mailbox.in_flight = mailbox.in_flight.split_off(&ArrivalOrder { due_at: sim_nanos(), sequence: 0 });
+        mailbox.in_flight =
+            mailbox.in_flight.split_off(&ArrivalOrder { due_at_ns: sim_nanos(), sequence: 0 });
         Ok(address)
     }
 }
@@ -183,17 +184,17 @@ impl Datagrams {
 /// UDP socket for quinn on a simulated host.
 pub(crate) struct SimSocket {
     pub(super) address: SocketAddr,
-    datagrams: Datagrams,
+    network: DatagramNetwork,
     /// Wakes the reader when the next datagram is due.
     timer: Mutex<Pin<Box<Sleep>>>,
 }
 
 impl SimSocket {
     /// Binds `port` (0 for any free port) on a host.
-    pub(crate) fn bind(ip: IpAddr, port: u16, datagrams: Datagrams) -> io::Result<SimSocket> {
-        let address = datagrams.bind(ip, port)?;
+    pub(crate) fn bind(ip: IpAddr, port: u16, network: DatagramNetwork) -> io::Result<SimSocket> {
+        let address = network.bind(ip, port)?;
         let timer = Mutex::new(Box::pin(sleep_until(Instant::now())));
-        Ok(SimSocket { address, datagrams, timer })
+        Ok(SimSocket { address, network, timer })
     }
 }
 
@@ -206,9 +207,9 @@ impl AsyncUdpSocket for SimSocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let from = self.address;
         let to = transmit.destination;
-        let now = sim_nanos();
-        self.datagrams.send(from, to, transmit.contents, |delay_micros, datagram| {
-            self.datagrams.deliver(from, to, now + delay_micros * MICROSECOND, datagram);
+        let now_ns = sim_nanos();
+        self.network.send(from, to, transmit.contents, |delay_micros, datagram| {
+            self.network.deliver(from, to, now_ns + delay_micros * MICROSECOND, datagram);
         });
         Ok(())
     }
@@ -219,18 +220,18 @@ impl AsyncUdpSocket for SimSocket {
         bufs: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let mut sockets = lock(&self.datagrams.sockets);
+        let mut sockets = lock(&self.network.sockets);
         let mailbox = sockets.mailboxes.entry(self.address).or_default();
-        let now = sim_nanos();
+        let now_ns = sim_nanos();
         let Some((&first_arrival, _)) = mailbox.in_flight.first_key_value() else {
             mailbox.waker = Some(cx.waker().clone());
             return Poll::Pending;
         };
-        let due_at = first_arrival.due_at;
-        if due_at > now {
+        let due_at_ns = first_arrival.due_at_ns;
+        if due_at_ns > now_ns {
             mailbox.waker = Some(cx.waker().clone());
             let mut timer = lock(&self.timer);
-            timer.as_mut().reset(Instant::now() + Duration::from_nanos(due_at - now));
+            timer.as_mut().reset(Instant::now() + Duration::from_nanos(due_at_ns - now_ns));
             // If the timer has already fired, wake quinn, so that it polls again.
             if timer.as_mut().poll(cx).is_ready() {
                 cx.waker().wake_by_ref();
@@ -258,7 +259,7 @@ impl AsyncUdpSocket for SimSocket {
 
 impl Drop for SimSocket {
     fn drop(&mut self) {
-        lock(&self.datagrams.sockets).bound_addresses.remove(&self.address);
+        lock(&self.network.sockets).bound_addresses.remove(&self.address);
     }
 }
 

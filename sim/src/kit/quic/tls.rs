@@ -17,15 +17,17 @@ use super::clock::SimWall;
 use super::entropy::provider;
 
 /// PKCS #8 header before the 32 bytes of an Ed25519 private key (RFC 8410 §7).
-const PKCS8_ED25519: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
+const ED25519_KEY_DER_PREFIX: [u8; 16] =
+    [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
 /// Length of a connection ID in bytes.
 const CONNECTION_ID_BYTES: usize = 8;
 
 /// Creates an Ed25519 key pair, and returns it with its private key.
 pub(crate) fn key_pair(seed: Seed) -> io::Result<(KeyPair, PrivatePkcs8KeyDer<'static>)> {
-    let private_key =
-        PrivatePkcs8KeyDer::from([&PKCS8_ED25519[..], &derive_secret(seed, "certificate", 0)].concat());
+    let private_key = PrivatePkcs8KeyDer::from(
+        [&ED25519_KEY_DER_PREFIX[..], &derive_secret(seed, "certificate", 0)].concat(),
+    );
     Ok((
         KeyPair::from_pkcs8_der_and_sign_algo(&private_key, &PKCS_ED25519).map_err(io::Error::other)?,
         private_key,
@@ -33,7 +35,7 @@ pub(crate) fn key_pair(seed: Seed) -> io::Result<(KeyPair, PrivatePkcs8KeyDer<'s
 }
 
 /// Creates one certificate for all hosts, a server configuration with it, and a client configuration that trusts it.
-pub(super) fn configure(
+pub(super) fn self_signed_configs(
     seed: Seed,
     hosts: &[String],
 ) -> io::Result<(rustls::ServerConfig, rustls::ClientConfig)> {
@@ -69,9 +71,12 @@ pub(super) fn endpoint_config(seed: Seed, host_number: u64, endpoint_number: u64
     config
 }
 
-pub(super) fn server_config(seed: Seed, mut tls: rustls::ServerConfig) -> io::Result<quinn::ServerConfig> {
-    tls.time_provider = Arc::new(SimWall);
-    let crypto = QuicServerConfig::try_from(tls).map_err(io::Error::other)?;
+pub(super) fn server_config(
+    seed: Seed,
+    mut tls_config: rustls::ServerConfig,
+) -> io::Result<quinn::ServerConfig> {
+    tls_config.time_provider = Arc::new(SimWall);
+    let crypto = QuicServerConfig::try_from(tls_config).map_err(io::Error::other)?;
     let token_key = hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&derive_secret(seed, "quic tokens", 0));
     let mut config = quinn::ServerConfig::new(Arc::new(crypto), Arc::new(token_key));
     config.time_source(Arc::new(SimWall));
@@ -81,10 +86,10 @@ pub(super) fn server_config(seed: Seed, mut tls: rustls::ServerConfig) -> io::Re
 pub(super) fn client_config(
     seed: Seed,
     config_number: u64,
-    mut tls: rustls::ClientConfig,
+    mut tls_config: rustls::ClientConfig,
 ) -> io::Result<quinn::ClientConfig> {
-    tls.time_provider = Arc::new(SimWall);
-    let crypto = QuicClientConfig::try_from(tls).map_err(io::Error::other)?;
+    tls_config.time_provider = Arc::new(SimWall);
+    let crypto = QuicClientConfig::try_from(tls_config).map_err(io::Error::other)?;
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
     let id_generator = Mutex::new(SeededConnectionIds(seed.stream("quic initial ids", config_number)));
     config.initial_dst_cid_provider(Arc::new(move || lock(&id_generator).generate_cid()));

@@ -21,41 +21,53 @@ pub struct MessageId {
 
 impl Picture {
     /// Adds an event.
-    pub fn event(&mut self, at: u64, lane: Lane, kind: Kind, text: String) {
-        self.push(at / MICROSECOND, lane, kind, truncate(text, EVENT_TEXT_BYTES_MAX));
+    pub fn event(&mut self, at_ns: u64, lane: Lane, kind: Kind, text: String) {
+        self.push_event(at_ns / MICROSECOND, lane, kind, truncate(text, EVENT_TEXT_BYTES_MAX));
     }
 
     /// Adds the sending of a message.
     ///
     /// Unless the message [arrives](Picture::arrives), it is drawn as lost, or as in flight at the end of the run.
-    pub fn sends(&mut self, at: u64, message: MessageId, text: String) {
-        let event =
-            self.push(at / MICROSECOND, message.from, Kind::Sent, truncate(text, EVENT_TEXT_BYTES_MAX));
-        self.begin_arrow(event, MessageKey::new(message.from, message.to, message.number));
+    pub fn sends(&mut self, at_ns: u64, message: MessageId, text: String) {
+        let event_number = self.push_event(
+            at_ns / MICROSECOND,
+            message.from,
+            Kind::Sent,
+            truncate(text, EVENT_TEXT_BYTES_MAX),
+        );
+        self.begin_arrow(event_number, MessageKey::new(message.from, message.to, message.number));
     }
 
     /// Adds the arrival of a message. A second arrival is drawn as the arrival of a copy.
-    pub fn arrives(&mut self, at: u64, message: MessageId, text: String) {
-        let event =
-            self.push(at / MICROSECOND, message.to, Kind::Arrived, truncate(text, EVENT_TEXT_BYTES_MAX));
-        self.end_arrow(event, MessageKey::new(message.from, message.to, message.number));
+    pub fn arrives(&mut self, at_ns: u64, message: MessageId, text: String) {
+        let event_number = self.push_event(
+            at_ns / MICROSECOND,
+            message.to,
+            Kind::Arrived,
+            truncate(text, EVENT_TEXT_BYTES_MAX),
+        );
+        self.end_arrow(event_number, MessageKey::new(message.from, message.to, message.number));
     }
 
     /// Adds the state of a running node, if it has changed.
-    pub fn add_state(&mut self, at: u64, node: u64, state: String) {
-        self.settled(at, node, NodeView::in_words(Role::Running, truncate(state, EVENT_TEXT_BYTES_MAX)));
+    pub fn add_state(&mut self, at_ns: u64, node: u64, state: String) {
+        self.add_node_view(
+            at_ns,
+            node,
+            NodeView::text_only(Role::Running, truncate(state, EVENT_TEXT_BYTES_MAX)),
+        );
     }
 
     /// Adds the end of a node's process.
-    pub fn add_process_end(&mut self, at: u64, node: u64) {
-        self.event(at, Lane::Node(node), Kind::End, "the process ends".to_owned());
-        self.settled(at, node, NodeView::in_words(Role::Down, "does not run".to_owned()));
+    pub fn add_process_end(&mut self, at_ns: u64, node: u64) {
+        self.event(at_ns, Lane::Node(node), Kind::End, "the process ends".to_owned());
+        self.add_node_view(at_ns, node, NodeView::text_only(Role::Down, "does not run".to_owned()));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::picture::End;
+    use super::super::picture::ArrowEnd;
     use super::*;
 
     #[test]
@@ -68,7 +80,16 @@ mod tests {
         for number in [3, 1, 3] {
             picture.arrives(4000, message(number), "the same".to_owned());
         }
-        let ends: Vec<(usize, End)> = picture.arrows.iter().map(|arrow| (arrow.from, arrow.end)).collect();
-        assert_eq!(ends, [(0, End::Arrived(4)), (1, End::Open), (2, End::Arrived(3)), (2, End::Copied(5))]);
+        let ends: Vec<(usize, ArrowEnd)> =
+            picture.arrows.iter().map(|arrow| (arrow.send_event_number, arrow.end)).collect();
+        assert_eq!(
+            ends,
+            [
+                (0, ArrowEnd::Arrived(4)),
+                (1, ArrowEnd::Open),
+                (2, ArrowEnd::Arrived(3)),
+                (2, ArrowEnd::Duplicated(5))
+            ]
+        );
     }
 }

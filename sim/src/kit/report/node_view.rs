@@ -7,7 +7,7 @@ use rivven_cluster::raft;
 use rivven_cluster::state_machine::StateMachine;
 
 /// Maximum number of partitions that are described. The others are only counted.
-const PARTITIONS_MAX: usize = 12;
+const DESCRIBED_PARTITIONS_MAX: usize = 12;
 /// Value of a number that does not apply, as the scripts of the page expect it.
 const NOT_APPLICABLE: i64 = -1;
 
@@ -41,11 +41,11 @@ pub struct NodeView {
     /// ID of the leader that the node knows; 0 if it knows none.
     pub leader: i64,
     /// Commit index.
-    pub commit: i64,
+    pub commit_index: i64,
     /// Index of the last applied entry.
-    pub applied: i64,
+    pub applied_index: i64,
     /// Leader epoch of the node's first partition.
-    pub epoch: i64,
+    pub leader_epoch: i64,
     /// High watermark of that partition.
     pub high_watermark: i64,
     /// Further details as text.
@@ -65,9 +65,9 @@ impl NodeView {
             role: Role::Down,
             term: NOT_APPLICABLE,
             leader: NO_LEADER,
-            commit: NOT_APPLICABLE,
-            applied: NOT_APPLICABLE,
-            epoch: NOT_APPLICABLE,
+            commit_index: NOT_APPLICABLE,
+            applied_index: NOT_APPLICABLE,
+            leader_epoch: NOT_APPLICABLE,
             high_watermark: NOT_APPLICABLE,
             text,
         }
@@ -75,25 +75,25 @@ impl NodeView {
 
     /// Returns the state of a node in words. No number applies to it, so the page has no columns for them.
     #[must_use]
-    pub fn in_words(role: Role, text: String) -> NodeView {
+    pub fn text_only(role: Role, text: String) -> NodeView {
         NodeView { role, leader: NOT_APPLICABLE, text, ..NodeView::down() }
     }
 
     /// Returns the current state of a node.
     #[must_use]
-    pub fn of<S: StateMachine>(node: &Node<S>) -> NodeView {
+    pub fn from_node<S: StateMachine>(node: &Node<S>) -> NodeView {
         let mut node_view = NodeView { text: String::new(), ..NodeView::down() };
         match node.standing() {
             None => node_view.text.push_str("belongs to no cluster yet"),
             Some(soft_state) => node_view.set_soft_state(soft_state),
         }
         if let Some(indexes) = node.indexes() {
-            node_view.commit = saturating_i64(indexes.commit.value());
-            node_view.applied = saturating_i64(indexes.applied.value());
+            node_view.commit_index = saturating_i64(indexes.commit.value());
+            node_view.applied_index = saturating_i64(indexes.applied.value());
             let _ = write!(node_view.text, "log to {}, durable to {}", indexes.last, indexes.persisted);
         }
-        if let Some(members) = node.membership() {
-            let voters: Vec<String> = members.voters().iter().map(ToString::to_string).collect();
+        if let Some(membership) = node.membership() {
+            let voters: Vec<String> = membership.voters().iter().map(ToString::to_string).collect();
             let _ = write!(node_view.text, "; voters {}", voters.join(" "));
         }
         if let Some(swim) = node.gossip() {
@@ -125,10 +125,10 @@ impl NodeView {
             let high_watermark = replica.high_watermark();
             let log = replica.log();
             if index == 0 {
-                self.epoch = saturating_i64(partition_metadata.leader_epoch.value());
+                self.leader_epoch = saturating_i64(partition_metadata.leader_epoch.value());
                 self.high_watermark = saturating_i64(high_watermark.value());
             }
-            if index >= PARTITIONS_MAX {
+            if index >= DESCRIBED_PARTITIONS_MAX {
                 omitted_count += 1;
                 continue;
             }

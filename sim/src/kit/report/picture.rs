@@ -57,8 +57,7 @@ impl fmt::Display for Lane {
 /// An event. Events are numbered from the first one of the run, even if it is not kept.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Event {
-    /// Time in microseconds.
-    pub(super) at: u64,
+    pub(super) at_micros: u64,
     pub(super) lane: Lane,
     pub(super) kind: Kind,
     pub(super) text: String,
@@ -66,11 +65,11 @@ pub(super) struct Event {
 
 /// Where the arrow of a message ends.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum End {
+pub(super) enum ArrowEnd {
     /// The message arrived with the event of this number.
     Arrived(usize),
     /// A duplicate of the message arrived with the event of this number.
-    Copied(usize),
+    Duplicated(usize),
     /// The message has not arrived so far.
     Open,
 }
@@ -79,10 +78,10 @@ pub(super) enum End {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Arrow {
     /// Number of the event that sends the message.
-    pub(super) from: usize,
+    pub(super) send_event_number: usize,
     /// Lane of the receiver.
-    pub(super) to: Lane,
-    pub(super) end: End,
+    pub(super) receiver: Lane,
+    pub(super) end: ArrowEnd,
 }
 
 /// A fault with its start and end, in microseconds.
@@ -92,9 +91,9 @@ pub(super) struct FaultBand {
     pub(super) id: u64,
     /// Name of the kind of fault.
     pub(super) kind: String,
-    pub(super) begins: u64,
+    pub(super) begins_micros: u64,
     /// `None` while the fault is active.
-    pub(super) ends: Option<u64>,
+    pub(super) ends_micros: Option<u64>,
     /// The lanes of the nodes that the fault names.
     pub(super) lanes: Vec<Lane>,
     pub(super) text: String,
@@ -166,24 +165,24 @@ impl Picture {
     /// Returns the time of the last event, in microseconds.
     #[must_use]
     pub fn last_at(&self) -> u64 {
-        self.events.back().map_or(0, |event| event.at)
+        self.events.back().map_or(0, |event| event.at_micros)
     }
 
     /// Returns the events between two times as lines of text. Times are in microseconds.
     #[must_use]
-    pub fn lines(&self, from: u64, to: u64) -> Vec<String> {
-        let events = self.events.iter().filter(|event| (from..to).contains(&event.at));
+    pub fn lines(&self, from_micros: u64, to_micros: u64) -> Vec<String> {
+        let events = self.events.iter().filter(|event| (from_micros..to_micros).contains(&event.at_micros));
         let format_line = |event: &Event| {
-            let seconds = event.at / 1_000_000;
-            let micros = event.at % 1_000_000;
+            let seconds = event.at_micros / 1_000_000;
+            let micros = event.at_micros % 1_000_000;
             format!("{seconds:>4}.{micros:06} s  {:<9} {:<8} {}", event.lane, event.kind.name(), event.text)
         };
         events.map(format_line).collect()
     }
 
     /// Adds a record of a trace. `at` is its simulated time in nanoseconds.
-    pub fn record(&mut self, at: u64, record: &Record<'_>) {
-        let at = at / MICROSECOND;
+    pub fn add_record(&mut self, at_ns: u64, record: &Record<'_>) {
+        let at_micros = at_ns / MICROSECOND;
         match record {
             // These records say what the network does with a message. Arrows are drawn from outputs and inputs instead.
             Record::Datagram { .. } | Record::Message { .. } => {}
@@ -192,54 +191,66 @@ impl Picture {
                     None => format!("process {process} starts"),
                     Some(reason) => format!("process {process} does not start: {reason}"),
                 };
-                self.push(at, Lane::Node(*node), Kind::Start, text);
+                self.push_event(at_micros, Lane::Node(*node), Kind::Start, text);
             }
-            Record::Input { node, input, .. } => self.add_input(at, *node, input),
+            Record::Input { node, input, .. } => self.add_input(at_micros, *node, input),
             Record::Timeout { node, .. } => {
-                self.push(at, Lane::Node(*node), Kind::Timeout, "a deadline has come".to_owned());
+                self.push_event(
+                    at_micros,
+                    Lane::Node(*node),
+                    Kind::Timeout,
+                    "a deadline has come".to_owned(),
+                );
             }
-            Record::Output { node, output } => self.add_output(at, *node, output),
-            Record::Fault { id, fault, begins } => self.add_fault(at, *id, fault, *begins),
+            Record::Output { node, output } => self.add_output(at_micros, *node, output),
+            Record::Fault { id, fault, begins } => self.add_fault(at_micros, *id, fault, *begins),
             Record::Outcome { client, operation, outcome } => {
                 let text = format!("command {operation}: {outcome}");
-                self.push(at, Lane::Client(*client), Kind::Outcome, text);
+                self.push_event(at_micros, Lane::Client(*client), Kind::Outcome, text);
             }
         }
     }
 
     /// Adds the state of a node that has returned all its outputs, if that state has changed.
-    pub fn settled(&mut self, at: u64, node: u64, node_view: NodeView) {
+    pub fn add_node_view(&mut self, at_ns: u64, node: u64, node_view: NodeView) {
         let node_views = self.node_views.entry(Lane::Node(node)).or_default();
         if node_views.last().is_none_or(|(_, last_view)| *last_view != node_view) {
-            node_views.push((at / MICROSECOND, node_view));
+            node_views.push((at_ns / MICROSECOND, node_view));
         }
     }
 
     /// Adds the end of a node's process.
-    pub fn ended(&mut self, at: u64, node: u64) {
-        self.push(at / MICROSECOND, Lane::Node(node), Kind::End, "the process ends".to_owned());
-        self.settled(at, node, NodeView::down());
+    pub fn add_node_stop(&mut self, at_ns: u64, node: u64) {
+        self.push_event(at_ns / MICROSECOND, Lane::Node(node), Kind::End, "the process ends".to_owned());
+        self.add_node_view(at_ns, node, NodeView::down());
     }
 
     /// Adds the start of a node's process.
-    pub fn started(&mut self, at: u64, node: u64) {
-        self.push(at / MICROSECOND, Lane::Node(node), Kind::Start, "a process starts".to_owned());
+    pub fn add_node_start(&mut self, at_ns: u64, node: u64) {
+        self.push_event(at_ns / MICROSECOND, Lane::Node(node), Kind::Start, "a process starts".to_owned());
     }
 
     /// Adds a request that a client sends to a node. `request_id` identifies it among the requests of the client.
-    pub fn client_sends(&mut self, at: u64, client: u64, node: u64, request_id: u64, request: &impl Debug) {
+    pub fn add_client_request(
+        &mut self,
+        at_ns: u64,
+        client: u64,
+        node: u64,
+        request_id: u64,
+        request: &impl Debug,
+    ) {
         let text = format!("to node {node}: {}", words::brief(request));
-        let event = self.push(at / MICROSECOND, Lane::Client(client), Kind::Sent, text);
-        self.begin_arrow(event, MessageKey::new(Lane::Client(client), Lane::Node(node), request_id));
+        let event_number = self.push_event(at_ns / MICROSECOND, Lane::Client(client), Kind::Sent, text);
+        self.begin_arrow(event_number, MessageKey::new(Lane::Client(client), Lane::Node(node), request_id));
     }
 
     /// Announces that the next input of the node is this request.
-    pub fn client_reaches(&mut self, client: u64, node: u64, request_id: u64) {
+    pub fn expect_client_request(&mut self, client: u64, node: u64, request_id: u64) {
         self.expected_request = Some(MessageKey::new(Lane::Client(client), Lane::Node(node), request_id));
     }
 
     /// Marks the last event, an output of a node, as the answer to this request.
-    pub fn client_is_answered(&mut self, client: u64, request_id: u64) {
+    pub fn mark_last_event_as_reply(&mut self, client: u64, request_id: u64) {
         let event_count = self.events();
         if event_count > 0 {
             let last_event = event_count - 1;
@@ -248,36 +259,37 @@ impl Picture {
     }
 
     /// Adds the result that the client gets. It ends an arrow if a node has answered.
-    pub fn client_hears(&mut self, at: u64, client: u64, request_id: u64, result: &impl Debug) {
-        let event = self.push(at / MICROSECOND, Lane::Client(client), Kind::Arrived, words::brief(result));
-        self.end_arrow(event, MessageKey::new(Lane::World, Lane::Client(client), request_id));
+    pub fn add_client_result(&mut self, at_ns: u64, client: u64, request_id: u64, result: &impl Debug) {
+        let event_number =
+            self.push_event(at_ns / MICROSECOND, Lane::Client(client), Kind::Arrived, words::brief(result));
+        self.end_arrow(event_number, MessageKey::new(Lane::World, Lane::Client(client), request_id));
     }
 
-    fn add_input(&mut self, at: u64, node: u64, input: &Input) {
+    fn add_input(&mut self, at_micros: u64, node: u64, input: &Input) {
         let lane = Lane::Node(node);
         let expected_request = self.expected_request.take();
         // An input ends an arrow if it is a message of another node, or the announced request of a client.
         let key = arrival_key(lane, input).or(expected_request);
         let (kind, text) = words::describe_input(input);
-        let event = self.push(at, lane, kind, text);
+        let event_number = self.push_event(at_micros, lane, kind, text);
         if let Some(key) = key {
-            self.end_arrow(event, key);
+            self.end_arrow(event_number, key);
         }
     }
 
-    fn add_output(&mut self, at: u64, node: u64, output: &Output) {
+    fn add_output(&mut self, at_micros: u64, node: u64, output: &Output) {
         let lane = Lane::Node(node);
         let (kind, text) = words::describe_output(output);
-        let event = self.push(at, lane, kind, text);
-        if let Some(key) = sending_key(lane, output) {
-            self.begin_arrow(event, key);
+        let event_number = self.push_event(at_micros, lane, kind, text);
+        if let Some(key) = send_key(lane, output) {
+            self.begin_arrow(event_number, key);
         }
     }
 
-    fn add_fault(&mut self, at: u64, id: u64, fault: &Fault, begins: bool) {
-        let verb = if begins { "begins" } else { "ends" };
-        self.push(at, Lane::World, Kind::Fault, format!("{fault} {verb}"));
-        if begins {
+    fn add_fault(&mut self, at_micros: u64, id: u64, fault: &Fault, is_start: bool) {
+        let verb = if is_start { "begins" } else { "ends" };
+        self.push_event(at_micros, Lane::World, Kind::Fault, format!("{fault} {verb}"));
+        if is_start {
             let nodes = match fault.target() {
                 Some(node) => vec![node],
                 None => fault.nodes(),
@@ -285,39 +297,47 @@ impl Picture {
             let lanes = nodes.into_iter().map(Lane::Node).collect();
             let kind = fault.kind().to_string();
             let text = fault.to_string();
-            self.fault_bands.push(FaultBand { id, kind, begins: at, ends: None, lanes, text });
+            self.fault_bands.push(FaultBand {
+                id,
+                kind,
+                begins_micros: at_micros,
+                ends_micros: None,
+                lanes,
+                text,
+            });
         } else if let Some(band) = self.fault_bands.iter_mut().rfind(|band| band.id == id) {
-            band.ends = Some(at);
+            band.ends_micros = Some(at_micros);
         }
     }
 
     /// Adds an event at a time in microseconds, and returns its number.
-    pub(super) fn push(&mut self, at: u64, lane: Lane, kind: Kind, text: String) -> usize {
+    pub(super) fn push_event(&mut self, at_micros: u64, lane: Lane, kind: Kind, text: String) -> usize {
         // Keep the events in order: the destructors of a host may not know the time, and then pass 0.
-        let at = self.events.back().map_or(at, |last_event| last_event.at.max(at));
+        let at_micros =
+            self.events.back().map_or(at_micros, |last_event| last_event.at_micros.max(at_micros));
         if self.events.len() == self.events_max {
             self.events.pop_front();
             self.first_event_number += 1;
         }
-        self.events.push_back(Event { at, lane, kind, text });
+        self.events.push_back(Event { at_micros, lane, kind, text });
         self.first_event_number + self.events.len() - 1
     }
 
-    pub(super) fn begin_arrow(&mut self, send_event: usize, key: MessageKey) {
+    pub(super) fn begin_arrow(&mut self, send_event_number: usize, key: MessageKey) {
         self.open_arrows.entry(key).or_default().push_back(self.arrows.len());
-        self.arrows.push(Arrow { from: send_event, to: key.to, end: End::Open });
+        self.arrows.push(Arrow { send_event_number, receiver: key.to, end: ArrowEnd::Open });
     }
 
     /// Ends the oldest open arrow of this message. If there is none, adds a copy of the last one.
-    pub(super) fn end_arrow(&mut self, arrival_event: usize, key: MessageKey) {
+    pub(super) fn end_arrow(&mut self, arrival_event_number: usize, key: MessageKey) {
         if let Some(arrow_index) = self.open_arrows.get_mut(&key).and_then(VecDeque::pop_front) {
-            self.arrows[arrow_index].end = End::Arrived(arrival_event);
+            self.arrows[arrow_index].end = ArrowEnd::Arrived(arrival_event_number);
             self.last_arrived_arrows.insert(key, arrow_index);
             if self.open_arrows.get(&key).is_some_and(VecDeque::is_empty) {
                 self.open_arrows.remove(&key);
             }
         } else if let Some(arrow_index) = self.last_arrived_arrows.get(&key) {
-            let copy = Arrow { end: End::Copied(arrival_event), ..self.arrows[*arrow_index] };
+            let copy = Arrow { end: ArrowEnd::Duplicated(arrival_event_number), ..self.arrows[*arrow_index] };
             self.arrows.push(copy);
         }
     }
@@ -339,7 +359,7 @@ fn arrival_key(lane: Lane, input: &Input) -> Option<MessageKey> {
 
 /// Identifies the message in an output, if it goes to another node.
 #[expect(clippy::wildcard_enum_match_arm, reason = "nothing else goes to another node")]
-fn sending_key(lane: Lane, output: &Output) -> Option<MessageKey> {
+fn send_key(lane: Lane, output: &Output) -> Option<MessageKey> {
     match output {
         Output::Send { to: Peer::Node(to), message } => {
             Some(MessageKey::new(lane, node_lane(*to), xxh3_64(&codec::encode(message))))
@@ -371,12 +391,12 @@ mod tests {
 
     fn sends(picture: &mut Picture, at: u64, from: u64, to: u64) {
         let output = Output::Send { to: Peer::Node(id(to)), message: message() };
-        picture.record(at * 1000, &Record::Output { node: from, output: &output });
+        picture.add_record(at * 1000, &Record::Output { node: from, output: &output });
     }
 
     fn hears(picture: &mut Picture, at: u64, from: u64, to: u64) {
         let input = Input::Message { from: id(from), message: message() };
-        picture.record(at * 1000, &Record::Input { node: to, now: 0, input: &input });
+        picture.add_record(at * 1000, &Record::Input { node: to, now: 0, input: &input });
     }
 
     #[test]
@@ -388,29 +408,38 @@ mod tests {
         hears(&mut picture, 4, 1, 2);
         hears(&mut picture, 5, 1, 2);
         hears(&mut picture, 6, 1, 2);
-        let ends: Vec<(usize, End)> = picture.arrows.iter().map(|arrow| (arrow.from, arrow.end)).collect();
-        assert_eq!(ends, [(0, End::Arrived(3)), (1, End::Arrived(4)), (2, End::Open), (1, End::Copied(5))]);
+        let ends: Vec<(usize, ArrowEnd)> =
+            picture.arrows.iter().map(|arrow| (arrow.send_event_number, arrow.end)).collect();
+        assert_eq!(
+            ends,
+            [
+                (0, ArrowEnd::Arrived(3)),
+                (1, ArrowEnd::Arrived(4)),
+                (2, ArrowEnd::Open),
+                (1, ArrowEnd::Duplicated(5))
+            ]
+        );
     }
 
     #[test]
     fn a_request_is_an_arrow_from_its_client_and_back() {
         let mut picture = Picture::new(100);
-        picture.client_sends(1000, 7, 2, 42, &"wants");
-        picture.client_reaches(7, 2, 42);
+        picture.add_client_request(1000, 7, 2, 42, &"wants");
+        picture.expect_client_request(7, 2, 42);
         let input = Input::SnapshotSaved;
-        picture.record(2000, &Record::Input { node: 2, now: 0, input: &input });
-        picture.record(2000, &Record::Input { node: 2, now: 0, input: &input });
+        picture.add_record(2000, &Record::Input { node: 2, now: 0, input: &input });
+        picture.add_record(2000, &Record::Input { node: 2, now: 0, input: &input });
         sends(&mut picture, 3, 2, 1);
-        picture.client_is_answered(7, 42);
-        picture.client_hears(4000, 7, 42, &"done");
-        let ends: Vec<(usize, Lane, End)> =
-            picture.arrows.iter().map(|arrow| (arrow.from, arrow.to, arrow.end)).collect();
+        picture.mark_last_event_as_reply(7, 42);
+        picture.add_client_result(4000, 7, 42, &"done");
+        let ends: Vec<(usize, Lane, ArrowEnd)> =
+            picture.arrows.iter().map(|arrow| (arrow.send_event_number, arrow.receiver, arrow.end)).collect();
         assert_eq!(
             ends,
             [
-                (0, Lane::Node(2), End::Arrived(1)),
-                (3, Lane::Node(1), End::Open),
-                (3, Lane::Client(7), End::Arrived(4)),
+                (0, Lane::Node(2), ArrowEnd::Arrived(1)),
+                (3, Lane::Node(1), ArrowEnd::Open),
+                (3, Lane::Client(7), ArrowEnd::Arrived(4)),
             ]
         );
     }
@@ -423,15 +452,15 @@ mod tests {
         }
         assert_eq!((picture.first_event_number, picture.events.len(), picture.events()), (3, 2, 5));
         hears(&mut picture, 9, 1, 2);
-        assert_eq!(picture.arrows[0].end, End::Arrived(5));
+        assert_eq!(picture.arrows[0].end, ArrowEnd::Arrived(5));
     }
 
     #[test]
     fn state_is_recorded_when_it_changes() {
         let mut picture = Picture::new(2);
-        picture.settled(1000, 1, NodeView::down());
-        picture.settled(2000, 1, NodeView::down());
-        picture.settled(3000, 1, NodeView { term: 1, ..NodeView::down() });
+        picture.add_node_view(1000, 1, NodeView::down());
+        picture.add_node_view(2000, 1, NodeView::down());
+        picture.add_node_view(3000, 1, NodeView { term: 1, ..NodeView::down() });
         assert_eq!(picture.node_views[&Lane::Node(1)].len(), 2);
     }
 }

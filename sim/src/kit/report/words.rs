@@ -37,11 +37,11 @@ impl Kind {
         ["start", "end", "input", "timeout", "output", "sent", "arrived", "outcome", "fault"];
 
     pub(super) fn name(self) -> &'static str {
-        Kind::NAMES[self.number()]
+        Kind::NAMES[self.index()]
     }
 
     /// Returns the index of the kind in [`Kind::NAMES`].
-    pub(super) fn number(self) -> usize {
+    pub(super) fn index(self) -> usize {
         match self {
             Kind::Start => 0,
             Kind::End => 1,
@@ -61,10 +61,10 @@ pub fn brief(value: &impl Debug) -> String {
     truncate(format!("{value:?}"), EVENT_TEXT_BYTES_MAX)
 }
 
-/// Truncates a text to at most `length_max` bytes, between two characters.
-pub(super) fn truncate(mut text: String, length_max: usize) -> String {
-    if text.len() > length_max {
-        let end = (0..=length_max).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
+/// Truncates a text to at most `bytes_max` bytes, between two characters.
+pub(super) fn truncate(mut text: String, bytes_max: usize) -> String {
+    if text.len() > bytes_max {
+        let end = (0..=bytes_max).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
         text.truncate(end);
         text.push('…');
     }

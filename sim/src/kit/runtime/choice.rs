@@ -33,7 +33,7 @@ pub enum Draw {
 
 impl Draw {
     /// Returns the name of the random stream. Every seed depends on it, so it never changes.
-    fn name(self) -> &'static str {
+    fn stream_name(self) -> &'static str {
         match self {
             Draw::Delay => "delay",
             Draw::Fault => "fault",
@@ -66,14 +66,14 @@ impl Choices {
     /// # Panics
     ///
     /// If `bound` is zero.
-    pub fn draw_below(&mut self, draw: Draw, key: u64, bound: u64) -> u64 {
-        self.stream(draw, key).below(bound)
+    pub fn draw_below(&mut self, kind: Draw, key: u64, bound: u64) -> u64 {
+        self.stream(kind, key).below(bound)
     }
 
     /// Returns the stream for one kind of decision and one key.
-    pub fn stream(&mut self, draw: Draw, key: u64) -> &mut Stream {
+    pub fn stream(&mut self, kind: Draw, key: u64) -> &mut Stream {
         let seed = self.seed;
-        self.streams.entry((draw, key)).or_insert_with(|| seed.stream(draw.name(), key))
+        self.streams.entry((kind, key)).or_insert_with(|| seed.stream(kind.stream_name(), key))
     }
 }
 

@@ -8,52 +8,61 @@ const MILLION: i128 = 1_000_000;
 
 /// Converts the time of the world, in nanoseconds, to the time of a node, and back.
 #[derive(Clone, Copy, Debug)]
-pub struct Skew {
+pub struct LocalClock {
     /// World time of the last change of the rate or the offset.
-    changed_at: u64,
+    anchor_world_nanos: u64,
     /// Time on the node's clock at that moment, in nanoseconds.
-    local_nanos: u64,
+    anchor_local_nanos: u64,
     /// Drift: how much faster than the world's clock it runs, in parts per million.
-    ppm: i64,
+    drift_ppm: i64,
 }
 
-impl Skew {
-    /// Creates a clock that shows zero at `now` and has no drift.
-    pub fn start(now: u64) -> Skew {
-        Skew { changed_at: now, local_nanos: 0, ppm: 0 }
+impl LocalClock {
+    /// Creates a clock that shows zero at `world_nanos` and has no drift.
+    pub fn starting_at(world_nanos: u64) -> LocalClock {
+        LocalClock { anchor_world_nanos: world_nanos, anchor_local_nanos: 0, drift_ppm: 0 }
     }
 
-    /// Resets the clock to zero at `now`, for a new process. The drift stays, since the hardware is the same.
-    pub fn restart(&mut self, now: u64) {
-        *self = Skew { changed_at: now, local_nanos: 0, ppm: self.ppm };
+    /// Resets the clock to zero at `world_nanos`, for a new process. The drift stays, since the hardware is the same.
+    pub fn restart(&mut self, world_nanos: u64) {
+        *self =
+            LocalClock { anchor_world_nanos: world_nanos, anchor_local_nanos: 0, drift_ppm: self.drift_ppm };
     }
 
     /// Returns the time on the node's clock.
-    pub fn local_time(&self, now: u64) -> Instant {
-        let elapsed_nanos = i128::from(now.saturating_sub(self.changed_at));
-        let local_nanos =
-            i128::from(self.local_nanos) + elapsed_nanos * (MILLION + i128::from(self.ppm)) / MILLION;
+    pub fn local_time(&self, world_nanos: u64) -> Instant {
+        let elapsed_nanos = i128::from(world_nanos.saturating_sub(self.anchor_world_nanos));
+        let local_nanos = i128::from(self.anchor_local_nanos)
+            + elapsed_nanos * (MILLION + i128::from(self.drift_ppm)) / MILLION;
         Instant::from_nanos(saturating_u64(local_nanos))
     }
 
-    /// Returns the earliest world time at which the node's clock shows `instant`.
-    pub fn world_nanos_at(&self, instant: Instant) -> u64 {
-        let ahead_nanos = i128::from(instant.as_nanos().saturating_sub(self.local_nanos));
-        let rate = MILLION + i128::from(self.ppm);
+    /// Returns the earliest world time at which the node's clock shows `local_time`.
+    pub fn world_nanos_at(&self, local_time: Instant) -> u64 {
+        let ahead_nanos = i128::from(local_time.as_nanos().saturating_sub(self.anchor_local_nanos));
+        let rate_ppm = MILLION + i128::from(self.drift_ppm);
         // The division rounds up.
-        let elapsed_nanos = (ahead_nanos * MILLION + rate - 1) / rate;
-        self.changed_at.saturating_add(saturating_u64(elapsed_nanos))
+        let elapsed_nanos = (ahead_nanos * MILLION + rate_ppm - 1) / rate_ppm;
+        self.anchor_world_nanos.saturating_add(saturating_u64(elapsed_nanos))
     }
 
-    /// Changes the drift from `now` on.
-    pub fn set_drift(&mut self, now: u64, ppm: i64) {
-        *self = Skew { changed_at: now, local_nanos: self.local_time(now).as_nanos(), ppm };
+    /// Changes the drift from `world_nanos` on.
+    pub fn set_drift(&mut self, world_nanos: u64, drift_ppm: i64) {
+        *self = LocalClock {
+            anchor_world_nanos: world_nanos,
+            anchor_local_nanos: self.local_time(world_nanos).as_nanos(),
+            drift_ppm,
+        };
     }
 
     /// Moves the clock ahead by this number of nanoseconds.
-    pub fn jump(&mut self, now: u64, ahead_nanos: u64) {
-        let local_nanos = self.local_time(now).as_nanos().saturating_add(ahead_nanos);
-        *self = Skew { changed_at: now, local_nanos, ppm: self.ppm };
+    pub fn jump(&mut self, world_nanos: u64, ahead_nanos: u64) {
+        let local_nanos = self.local_time(world_nanos).as_nanos().saturating_add(ahead_nanos);
+        *self = LocalClock {
+            anchor_world_nanos: world_nanos,
+            anchor_local_nanos: local_nanos,
+            drift_ppm: self.drift_ppm,
+        };
     }
 }
 
@@ -63,24 +72,24 @@ mod tests {
 
     #[test]
     fn clock_conversions_round_trip_and_are_monotonic() {
-        let mut skew = Skew::start(1000);
-        let mut last = skew.local_time(1000);
+        let mut clock = LocalClock::starting_at(1000);
+        let mut last = clock.local_time(1000);
         for step in 1..200_u64 {
-            let now = 1000 + step * 1_000_003;
-            assert!(skew.local_time(now) >= last);
-            last = skew.local_time(now);
+            let world_nanos = 1000 + step * 1_000_003;
+            assert!(clock.local_time(world_nanos) >= last);
+            last = clock.local_time(world_nanos);
             match step % 7 {
-                0 => skew.set_drift(now, 300_000),
-                3 => skew.set_drift(now, -250_000),
-                5 => skew.jump(now, 12_345),
+                0 => clock.set_drift(world_nanos, 300_000),
+                3 => clock.set_drift(world_nanos, -250_000),
+                5 => clock.jump(world_nanos, 12_345),
                 _ => {}
             }
-            assert!(skew.local_time(now) >= last);
-            last = skew.local_time(now);
+            assert!(clock.local_time(world_nanos) >= last);
+            last = clock.local_time(world_nanos);
             let later = Instant::from_nanos(last.as_nanos() + 777_777);
-            let due = skew.world_nanos_at(later);
-            assert!(skew.local_time(due) >= later, "a timer never fires early");
-            assert!(skew.local_time(due - 10) < later, "nor much too late");
+            let due = clock.world_nanos_at(later);
+            assert!(clock.local_time(due) >= later, "a timer never fires early");
+            assert!(clock.local_time(due - 10) < later, "nor much too late");
         }
     }
 }

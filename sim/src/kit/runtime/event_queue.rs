@@ -6,8 +6,8 @@ use std::collections::BinaryHeap;
 /// A queue of events. The heap only moves their times and indexes, not the events.
 #[derive(Clone, Debug)]
 pub struct Queue<T> {
-    heap: BinaryHeap<Reverse<Entry>>,
-    events: Vec<Option<T>>,
+    heap: BinaryHeap<Reverse<HeapEntry>>,
+    slots: Vec<Option<T>>,
     /// Unused slots of `events`.
     free_slots: Vec<usize>,
     /// Sequence number of the last event that was added.
@@ -16,7 +16,7 @@ pub struct Queue<T> {
 
 /// The position of an event in the order, and its slot.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-struct Entry {
+struct HeapEntry {
     at: u64,
     sequence: u64,
     slot: usize,
@@ -24,7 +24,7 @@ struct Entry {
 
 impl<T> Default for Queue<T> {
     fn default() -> Queue<T> {
-        Queue { heap: BinaryHeap::new(), events: Vec::new(), free_slots: Vec::new(), last_sequence: 0 }
+        Queue { heap: BinaryHeap::new(), slots: Vec::new(), free_slots: Vec::new(), last_sequence: 0 }
     }
 }
 
@@ -32,12 +32,12 @@ impl<T> Queue<T> {
     /// Adds an event that happens at `at`.
     pub fn push(&mut self, at: u64, event: T) {
         let slot = self.free_slots.pop().unwrap_or_else(|| {
-            self.events.push(None);
-            self.events.len() - 1
+            self.slots.push(None);
+            self.slots.len() - 1
         });
-        self.events[slot] = Some(event);
+        self.slots[slot] = Some(event);
         self.last_sequence += 1;
-        self.heap.push(Reverse(Entry { at, sequence: self.last_sequence, slot }));
+        self.heap.push(Reverse(HeapEntry { at, sequence: self.last_sequence, slot }));
     }
 
     /// Returns the time of the next event.
@@ -48,9 +48,9 @@ impl<T> Queue<T> {
 
     /// Removes and returns the next event, with its time.
     pub fn pop(&mut self) -> Option<(u64, T)> {
-        let Reverse(Entry { at, slot, .. }) = self.heap.pop()?;
+        let Reverse(HeapEntry { at, slot, .. }) = self.heap.pop()?;
         self.free_slots.push(slot);
-        let event = self.events[slot].take().expect("each slot in the heap holds an event");
+        let event = self.slots[slot].take().expect("each slot in the heap holds an event");
         Some((at, event))
     }
 }

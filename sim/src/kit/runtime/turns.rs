@@ -20,9 +20,9 @@ std::thread_local! {
 
 /// Threads that take turns.
 #[derive(Clone)]
-pub struct Turns(Arc<Inner>);
+pub struct Turns(Arc<Shared>);
 
-struct Inner {
+struct Shared {
     state: Mutex<State>,
     turn_changed: Condvar,
 }
@@ -32,7 +32,7 @@ struct State {
     /// The thread that runs.
     running_thread: u64,
     /// Threads that have not ended.
-    threads: BTreeSet<u64>,
+    live_threads: BTreeSet<u64>,
     /// Number of the thread that was started last.
     last_thread_number: u64,
     /// Text of the first panic of a thread.
@@ -42,8 +42,8 @@ struct State {
 impl State {
     /// Gives the turn to a random thread, and returns its number.
     fn switch_thread(&mut self) -> u64 {
-        let index = below(&mut self.rng, self.threads.len());
-        let next_thread = self.threads.iter().nth(index);
+        let index = below(&mut self.rng, self.live_threads.len());
+        let next_thread = self.live_threads.iter().nth(index);
         // The index is in range, because thread 0 never leaves the set.
         self.running_thread = next_thread.copied().unwrap_or_default();
         self.running_thread
@@ -56,38 +56,42 @@ impl Turns {
     pub fn new(rng: Stream) -> Turns {
         THREAD_NUMBER.set(0);
         let threads = BTreeSet::from([0]);
-        let state = State { rng, running_thread: 0, threads, last_thread_number: 0, panic: None };
-        Turns(Arc::new(Inner { state: Mutex::new(state), turn_changed: Condvar::new() }))
+        let state =
+            State { rng, running_thread: 0, live_threads: threads, last_thread_number: 0, panic: None };
+        Turns(Arc::new(Shared { state: Mutex::new(state), turn_changed: Condvar::new() }))
     }
 
     /// Offers the turn to the other threads. In one of three cases a random thread goes on.
     pub fn pass(&self) {
         let mut state = lock(&self.0.state);
-        let should_switch = state.threads.len() > 1 && state.rng.chance(1, 3);
+        let should_switch = state.live_threads.len() > 1 && state.rng.chance(1, 3);
         if !should_switch {
             return;
         }
         let next_thread = state.switch_thread();
         if next_thread != THREAD_NUMBER.get() {
             drop(state);
-            self.await_turn();
+            self.wait_for_turn();
         }
     }
 
     /// Lets the other threads run until `is_done`, which they must bring about.
     pub fn wait_until(&self, is_done: impl Fn() -> bool) {
         while !is_done() {
-            assert!(lock(&self.0.state).threads.len() > 1, "a thread waits for others, and there are none");
+            assert!(
+                lock(&self.0.state).live_threads.len() > 1,
+                "a thread waits for others, and there are none"
+            );
             let next_thread = lock(&self.0.state).switch_thread();
             if next_thread != THREAD_NUMBER.get() {
-                self.await_turn();
+                self.wait_for_turn();
             }
         }
     }
 
     /// Waits until all other threads have ended.
     pub fn wait_for_all(&self) {
-        self.wait_until(|| lock(&self.0.state).threads.len() == 1);
+        self.wait_until(|| lock(&self.0.state).live_threads.len() == 1);
     }
 
     /// Starts a thread. It gets its first turn later.
@@ -100,19 +104,19 @@ impl Turns {
             let mut state = lock(&self.0.state);
             state.last_thread_number += 1;
             let thread_number = state.last_thread_number;
-            state.threads.insert(thread_number);
+            state.live_threads.insert(thread_number);
             thread_number
         };
         let turns = self.clone();
         let thread_main = move || {
             THREAD_NUMBER.set(thread_number);
-            turns.await_turn();
+            turns.wait_for_turn();
             let panic = caught(work).err();
             let mut state = lock(&turns.0.state);
             if let Some(panic) = panic {
                 state.panic.get_or_insert(panic);
             }
-            state.threads.remove(&thread_number);
+            state.live_threads.remove(&thread_number);
             state.switch_thread();
             turns.0.turn_changed.notify_all();
         };
@@ -125,7 +129,7 @@ impl Turns {
         lock(&self.0.state).panic.clone()
     }
 
-    fn await_turn(&self) {
+    fn wait_for_turn(&self) {
         self.0.turn_changed.notify_all();
         let mut state = lock(&self.0.state);
         while state.running_thread != THREAD_NUMBER.get() {
@@ -144,12 +148,12 @@ mod tests {
         let turns = Turns::new(Seed::new(seed).stream("turns", 0));
         let order = Arc::new(Mutex::new(Vec::new()));
         for thread in 0..3 {
-            let number = turns.clone();
+            let thread_turns = turns.clone();
             let order = Arc::clone(&order);
             turns.start(move || {
                 for _ in 0..10 {
                     lock(&order).push(thread);
-                    number.pass();
+                    thread_turns.pass();
                 }
             });
         }

@@ -35,20 +35,20 @@ use crate::kit::report::Picture;
 use crate::kit::rule::Rule;
 
 /// Number of parts into which an interval is divided.
-pub const PIECES: u32 = 4;
+pub const SUBDIVISION_COUNT: u32 = 4;
 
 /// Width of the plot in characters.
 const PLOT_WIDTH: u64 = 50;
 
 /// Maximum number of events that are described.
-const EVENTS_MAX: usize = 40;
+const LISTED_EVENTS_MAX: usize = 40;
 
 /// Parameters of the search.
 #[derive(Clone, Debug)]
 pub struct Question {
     /// Number of intervals into which the run is divided at first.
     pub intervals: u32,
-    /// Maximum number of times that the interval with the steepest rise is divided into [`PIECES`] parts.
+    /// Maximum number of times that the interval with the steepest rise is divided into [`SUBDIVISION_COUNT`] parts.
     pub cuts: u32,
     /// Number of runs for each time.
     pub draws: u64,
@@ -99,7 +99,7 @@ impl FromArgMatches for Question {
 
 /// Number of runs that break the rule when their random draws change at this time.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Share {
+pub struct Sample {
     /// Time from which the draws differ.
     pub at: Duration,
     /// Number of failing runs.
@@ -110,44 +110,45 @@ pub struct Share {
 #[derive(Clone, Debug)]
 pub struct Answer {
     /// Failing runs for each time, in the order of time.
-    pub shares: Vec<Share>,
+    pub shares: Vec<Sample>,
     /// The steepest rise: the two neighbouring times between which the share rises most. `None` if no rise exceeds chance.
     ///
     /// They were neighbours when the step was found. Later divisions may have added times between them.
-    pub step: Option<(Share, Share)>,
+    pub step: Option<(Sample, Sample)>,
     /// Number of runs for each time.
     pub draws: u64,
 }
 
 /// Replays any kind of failing run with other random draws from a series of times on.
 ///
-/// The run breaks a rule at the time `end`. `violates` gets a time and the number of the attempt, which decides the draws
+/// The run breaks a rule at the time `violated_at`. `violates` gets a time and the number of the attempt, which decides the draws
 /// from that time on. It replays the run with them, and returns whether the run breaks the same rule.
 #[must_use]
-pub fn search(
-    end: Duration,
+pub fn locate_cause(
+    violated_at: Duration,
     question: &Question,
     violates: &(impl Fn(Duration, u64) -> bool + Sync),
 ) -> Answer {
-    let times = (0..=question.intervals).map(|index| end * index / question.intervals.max(1));
-    let mut shares = count_failures(&times.collect::<Vec<_>>(), question, violates);
-    let mut steepest_step = steepest_rise(&shares, question.draws);
+    let times = (0..=question.intervals).map(|index| violated_at * index / question.intervals.max(1));
+    let mut samples = count_failures(&times.collect::<Vec<_>>(), question, violates);
+    let mut steepest_rise = find_steepest_rise(&samples, question.draws);
     for _ in 0..question.cuts {
-        let Some((before, after)) = steepest_step else { break };
+        let Some((before, after)) = steepest_rise else { break };
         let width = after.at - before.at;
-        let times: Vec<Duration> = (1..PIECES).map(|index| before.at + width * index / PIECES).collect();
-        let inner_shares = count_failures(&times, question, violates);
-        let subdivided_shares: Vec<Share> = [&[before], &inner_shares[..], &[after]].concat();
-        shares.extend(inner_shares);
-        match steepest_rise(&subdivided_shares, question.draws) {
-            Some(narrower_step) => steepest_step = Some(narrower_step),
+        let times: Vec<Duration> =
+            (1..SUBDIVISION_COUNT).map(|index| before.at + width * index / SUBDIVISION_COUNT).collect();
+        let inner_samples = count_failures(&times, question, violates);
+        let subdivided_samples: Vec<Sample> = [&[before], &inner_samples[..], &[after]].concat();
+        samples.extend(inner_samples);
+        match find_steepest_rise(&subdivided_samples, question.draws) {
+            Some(narrower_rise) => steepest_rise = Some(narrower_rise),
             // The rise is spread over the parts, and none of them rises by more than chance.
             None => break,
         }
     }
-    shares.sort_by_key(|share| share.at);
-    shares.dedup_by_key(|share| share.at);
-    Answer { shares, step: steepest_step, draws: question.draws }
+    samples.sort_by_key(|sample| sample.at);
+    samples.dedup_by_key(|sample| sample.at);
+    Answer { shares: samples, step: steepest_rise, draws: question.draws }
 }
 
 impl Answer {
@@ -159,14 +160,14 @@ impl Answer {
         let mut text = format!(
             "share of {draws} runs that violate the same invariant if the random choices change from this time on:\n"
         );
-        for share in &self.shares {
-            let bar = "█".repeat(to_usize(share.failed * PLOT_WIDTH / draws.max(1)));
-            let seconds = share.at.as_secs_f64();
-            let percent = self.percent(*share);
+        for sample in &self.shares {
+            let bar = "█".repeat(to_usize(sample.failed * PLOT_WIDTH / draws.max(1)));
+            let seconds = sample.at.as_secs_f64();
+            let percent = self.failure_percent(*sample);
             let _ = writeln!(text, "{seconds:>12.6} s {percent:>4} %  {bar}");
         }
         match self.step {
-            Some((before, after)) => self.describe_step(before, after, picture, &mut text),
+            Some((before, after)) => self.describe_rise(before, after, picture, &mut text),
             None => text.push_str(
                 "the failure rate has no significant rise: either timing does not matter with this fault plan, or more\n\
                  --draws are needed to see it\n",
@@ -175,35 +176,35 @@ impl Answer {
         text
     }
 
-    fn describe_step(&self, before: Share, after: Share, picture: &Picture, text: &mut String) {
+    fn describe_rise(&self, before: Sample, after: Sample, picture: &Picture, text: &mut String) {
         let _ = writeln!(
             text,
             "the failure rate rises most between {:.6} s and {:.6} s, from {} % to {} %; events in this interval:",
             before.at.as_secs_f64(),
             after.at.as_secs_f64(),
-            self.percent(before),
-            self.percent(after)
+            self.failure_percent(before),
+            self.failure_percent(after)
         );
-        let micros = |share: Share| saturating_u64(share.at.as_micros());
+        let micros = |sample: Sample| saturating_u64(sample.at.as_micros());
         let lines = picture.lines(micros(before), micros(after));
-        for line in lines.iter().take(EVENTS_MAX) {
+        for line in lines.iter().take(LISTED_EVENTS_MAX) {
             let _ = writeln!(text, "  {line}");
         }
-        if lines.len() > EVENTS_MAX {
-            let omitted_count = lines.len() - EVENTS_MAX;
+        if lines.len() > LISTED_EVENTS_MAX {
+            let omitted_count = lines.len() - LISTED_EVENTS_MAX;
             let _ = writeln!(text, "  and {omitted_count} more events; more --cuts name fewer");
         }
     }
 
-    fn percent(&self, share: Share) -> u64 {
-        share.failed * 100 / self.draws.max(1)
+    fn failure_percent(&self, sample: Sample) -> u64 {
+        sample.failed * 100 / self.draws.max(1)
     }
 }
 
 /// Returns the neighbours between which the share rises most, if by more than chance. Of equal rises, the first counts.
-fn steepest_rise(shares: &[Share], runs_per_time: u64) -> Option<(Share, Share)> {
-    let neighbours = shares.windows(2).map(|pair| (pair[0], pair[1]));
-    let rise = |(before, after): &(Share, Share)| after.failed.saturating_sub(before.failed);
+fn find_steepest_rise(samples: &[Sample], runs_per_time: u64) -> Option<(Sample, Sample)> {
+    let neighbours = samples.windows(2).map(|pair| (pair[0], pair[1]));
+    let rise = |(before, after): &(Sample, Sample)| after.failed.saturating_sub(before.failed);
     // Of equal elements, `max_by_key` returns the last.
     let (before, after) = neighbours.rev().max_by_key(rise)?;
     is_significant_rise(before, after, runs_per_time).then_some((before, after))
@@ -211,7 +212,7 @@ fn steepest_rise(shares: &[Share], runs_per_time: u64) -> Option<(Share, Share)>
 
 /// Checks that a rise is larger than chance: more than three standard deviations of the difference between two samples
 /// with the same share. About thirty pairs are compared, so a lower limit would find steps where there are none.
-fn is_significant_rise(before: Share, after: Share, runs_per_time: u64) -> bool {
+fn is_significant_rise(before: Sample, after: Sample, runs_per_time: u64) -> bool {
     let rise = u128::from(after.failed.saturating_sub(before.failed));
     let failed_runs = u128::from(before.failed + after.failed);
     let total_runs = 2 * u128::from(runs_per_time);
@@ -225,7 +226,7 @@ fn count_failures(
     times: &[Duration],
     question: &Question,
     violates: &(impl Fn(Duration, u64) -> bool + Sync),
-) -> Vec<Share> {
+) -> Vec<Sample> {
     let failure_counts: Vec<AtomicU64> = times.iter().map(|_| AtomicU64::new(0)).collect();
     let run_count = to_u64(times.len()) * question.draws;
     // `each_seed` only spreads the run numbers over threads here. It continues while the closure returns `true`.
@@ -238,7 +239,7 @@ fn count_failures(
         true
     });
     let to_share =
-        |(at, failure_count): (&Duration, AtomicU64)| Share { at: *at, failed: failure_count.into_inner() };
+        |(at, failure_count): (&Duration, AtomicU64)| Sample { at: *at, failed: failure_count.into_inner() };
     times.iter().zip(failure_counts).map(to_share).collect()
 }
 
@@ -246,20 +247,23 @@ fn count_failures(
 mod tests {
     use super::*;
 
-    fn share(at: u64, failed: u64) -> Share {
-        Share { at: Duration::from_secs(at), failed }
+    fn sample(at: u64, failed: u64) -> Sample {
+        Sample { at: Duration::from_secs(at), failed }
     }
 
     #[test]
     fn the_highest_step_is_the_first_of_the_largest_rises() {
-        let shares = [share(0, 1), share(1, 0), share(2, 9), share(3, 7), share(4, 16), share(5, 20)];
-        assert_eq!(steepest_rise(&shares, 20), Some((share(1, 0), share(2, 9))));
+        let samples = [sample(0, 1), sample(1, 0), sample(2, 9), sample(3, 7), sample(4, 16), sample(5, 20)];
+        assert_eq!(find_steepest_rise(&samples, 20), Some((sample(1, 0), sample(2, 9))));
     }
 
     #[test]
     fn statistically_insignificant_rise_is_not_a_step() {
-        assert_eq!(steepest_rise(&[share(0, 14), share(1, 17), share(2, 20)], 20), None);
-        assert_eq!(steepest_rise(&[share(0, 60), share(1, 60)], 60), None);
-        assert_eq!(steepest_rise(&[share(0, 0), share(1, 60)], 60), Some((share(0, 0), share(1, 60))));
+        assert_eq!(find_steepest_rise(&[sample(0, 14), sample(1, 17), sample(2, 20)], 20), None);
+        assert_eq!(find_steepest_rise(&[sample(0, 60), sample(1, 60)], 60), None);
+        assert_eq!(
+            find_steepest_rise(&[sample(0, 0), sample(1, 60)], 60),
+            Some((sample(0, 0), sample(1, 60)))
+        );
     }
 }

@@ -12,7 +12,7 @@ use clap::{Arg, ArgMatches, arg, value_parser};
 use rivven_cluster::primitives::lock;
 
 /// Minimum number of seeds at which a sweep must cover every kind of fault and every coverage mark.
-pub const COVERING_SEEDS: u64 = 800;
+pub const COVERAGE_SEEDS_MIN: u64 = 800;
 
 /// The shard that has all seeds: the first of one.
 #[doc(hidden)]
@@ -22,9 +22,9 @@ pub const UNSHARDED: (u64, u64) = (1, 1);
 pub fn each_seed(seeds: Range<u64>, shard: (u64, u64), jobs: usize, work: impl Fn(u64) -> bool + Sync) {
     let (shard_number, shard_count) = shard;
     let seeds = Mutex::new(seeds);
-    let is_done = AtomicBool::new(false);
+    let should_stop = AtomicBool::new(false);
     let worker = || {
-        while !is_done.load(Ordering::Relaxed) {
+        while !should_stop.load(Ordering::Relaxed) {
             let Some(seed) = lock(&seeds).next() else { return };
             let is_in_shard = seed % shard_count == shard_number % shard_count;
             if !is_in_shard {
@@ -32,7 +32,7 @@ pub fn each_seed(seeds: Range<u64>, shard: (u64, u64), jobs: usize, work: impl F
             }
             let should_continue = work(seed);
             if !should_continue {
-                is_done.store(true, Ordering::Relaxed);
+                should_stop.store(true, Ordering::Relaxed);
             }
         }
     };

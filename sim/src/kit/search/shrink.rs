@@ -10,7 +10,7 @@ use rivven_cluster::primitives::{saturating_u64, to_usize};
 use crate::kit::faults::Window;
 
 /// Shortest duration of a fault that is tried, in milliseconds.
-const DURATION_MIN_MS: u64 = 20;
+const FAULT_DURATION_MIN_MS: u64 = 20;
 
 /// The smallest scenario that was found.
 #[derive(Clone, Debug)]
@@ -35,21 +35,21 @@ pub trait Shrink: Clone + PartialEq + 'static {
     fn faults_mut(&mut self) -> &mut Vec<Window>;
 
     /// Returns `true` if the protocol is expected to tolerate the faults. Only faults that destroy data have a budget.
-    fn is_within_budget(&self) -> bool {
+    fn is_within_fault_budget(&self) -> bool {
         true
     }
 }
 
 /// Finds a small scenario that violates the same invariant, in at most `runs_max` runs.
 ///
-/// `fails` runs a scenario. If the invariant is violated, it returns the violation and its simulated time.
+/// `find_failure` runs a scenario. If the invariant is violated, it returns the violation and its simulated time.
 pub fn shrink_any<S: Shrink, V>(
     scenario: &S,
     violation: V,
     runs_max: u64,
-    fails: &dyn Fn(&S) -> Option<(V, Duration)>,
+    find_failure: &dyn Fn(&S) -> Option<(V, Duration)>,
 ) -> Shrunk<S, V> {
-    let run_all = |scenarios: &[S]| scenarios.iter().map(fails).collect();
+    let run_all = |scenarios: &[S]| scenarios.iter().map(find_failure).collect();
     let always_continue = |_: &Shrunk<S, V>| true;
     Shrinker { runs_max, jobs: 1, find_failures: &run_all, on_progress: &always_continue }
         .shrink(scenario, violation)
@@ -99,7 +99,7 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
             }
             if let Some(scenario) = candidate
                 && scenario != best.scenario
-                && scenario.is_within_budget()
+                && scenario.is_within_fault_budget()
             {
                 indexes.push(index);
                 scenarios.push(scenario);
@@ -125,10 +125,10 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
     fn remove_faults_after_violation(&mut self, best: &mut Shrunk<S, V>) {
         best.runs += 1;
         let failure = (self.find_failures)(core::slice::from_ref(&best.scenario)).remove(0);
-        let Some((_, simulated)) = failure else {
+        let Some((_, violated_at)) = failure else {
             return;
         };
-        let violated_at_ms = saturating_u64(simulated.as_millis());
+        let violated_at_ms = saturating_u64(violated_at.as_millis());
         let mut smaller = best.scenario.clone();
         smaller.faults_mut().retain(|window| window.begins <= violated_at_ms);
         self.adopt_first_failing(best, vec![Some(smaller)]);
@@ -178,7 +178,7 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
 fn with_halved_fault<S: Shrink>(scenario: &S, index: usize) -> Option<S> {
     let mut shorter = scenario.clone();
     let window = shorter.faults_mut().get_mut(index)?;
-    let half_duration = (window.ends - window.begins) / 2;
-    window.ends = window.begins + half_duration;
-    (half_duration >= DURATION_MIN_MS).then_some(shorter)
+    let half_duration_ms = (window.ends - window.begins) / 2;
+    window.ends = window.begins + half_duration_ms;
+    (half_duration_ms >= FAULT_DURATION_MIN_MS).then_some(shorter)
 }

@@ -8,20 +8,20 @@ use rivven_cluster::primitives::{lock, saturating_u32};
 use rivven_cluster::time::{Instant, WallSeconds};
 
 pub(crate) use crate::kit::quic::clock::{SimWall, WALL_START_SECONDS, sim_nanos};
-use crate::kit::runtime::clock::Skew;
+use crate::kit::runtime::clock::LocalClock;
 use crate::kit::runtime::{MILLISECOND, SECOND};
 
 /// A clock that faults can set ahead or make drift. All processes of a host share its skew.
 #[derive(Clone)]
 pub(crate) struct SkewedClock {
-    skew: Arc<Mutex<Skew>>,
+    skew: Arc<Mutex<LocalClock>>,
 }
 
 impl SkewedClock {
     /// Creates a clock that agrees with the simulated time.
     pub(crate) fn start() -> SkewedClock {
         let start_nanos = 0;
-        SkewedClock { skew: Arc::new(Mutex::new(Skew::start(start_nanos))) }
+        SkewedClock { skew: Arc::new(Mutex::new(LocalClock::starting_at(start_nanos))) }
     }
 
     /// Sets the clock ahead, at the simulated time `now_nanos`.

@@ -19,7 +19,7 @@ use crate::cluster::scenario::shape::SLOW_LOOKUP_MS;
 use crate::cluster::world::names::{Address, Names};
 use crate::kit::faults::{FaultKind, Host, NetworkFaults};
 use crate::kit::quic::entropy::provider;
-use crate::kit::quic::socket::{Datagrams, SimSocket};
+use crate::kit::quic::socket::{DatagramNetwork, SimSocket};
 use crate::kit::trace::Trace;
 
 /// The port to bind in order to get any free one.
@@ -28,7 +28,7 @@ pub(crate) const ANY_PORT: u16 = 0;
 /// State that all sockets of a run share.
 #[derive(Clone)]
 pub(crate) struct NetworkState {
-    pub(crate) datagrams: Datagrams,
+    pub(crate) datagrams: DatagramNetwork,
     node_faults: Arc<Mutex<NodeFaults>>,
     /// State of the simulated DNS.
     pub(crate) names: Arc<Mutex<Names>>,
@@ -46,7 +46,7 @@ impl NetworkState {
         ip_of_host: fn(u64) -> IpAddr,
     ) -> NetworkState {
         let effects = Arc::clone(&lock(&node_faults).effects);
-        let datagrams = Datagrams::new(network_faults, effects, trace);
+        let datagrams = DatagramNetwork::new(network_faults, effects, trace);
         NetworkState {
             datagrams,
             node_faults,

@@ -52,7 +52,7 @@ pub(crate) struct Probe<A> {
 impl<A> Probe<A> {
     pub(crate) fn new(host: u64, node_id: u64, site: Site, app: A) -> Probe<A> {
         // The picture is the HTML timeline of the run.
-        lock(&site.trace).draw(|picture| picture.started(sim_nanos(), host));
+        lock(&site.trace).draw(|picture| picture.add_node_start(sim_nanos(), host));
         Probe { host, node_id, site, app, output_count: 0, first_step_outputs: Some(Vec::new()) }
     }
 
@@ -110,7 +110,7 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
     fn settled(&mut self, now: Instant, node: &Node<Recorded<M>>) {
         node.assert_invariants();
         let add_to_picture =
-            |picture: &mut Picture| picture.settled(sim_nanos(), self.host, NodeView::of(node));
+            |picture: &mut Picture| picture.add_node_view(sim_nanos(), self.host, NodeView::from_node(node));
         lock(&self.site.trace).draw(add_to_picture);
         let output_count = core::mem::take(&mut self.output_count);
         let mut checkers = lock(&self.site.checkers);
@@ -155,6 +155,6 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
 
 impl<A> Drop for Probe<A> {
     fn drop(&mut self) {
-        lock(&self.site.trace).draw(|picture| picture.ended(sim_nanos(), self.host));
+        lock(&self.site.trace).draw(|picture| picture.add_node_stop(sim_nanos(), self.host));
     }
 }

@@ -53,7 +53,9 @@ impl<A: Application> World<A> {
     /// Adds the present state of a node to the HTML timeline.
     pub(super) fn record_timeline_state(&mut self, host_number: u64) {
         if let Some(running_node) = self.hosts[index_of(host_number)].node() {
-            self.trace.draw(|picture| picture.settled(self.now, host_number, NodeView::of(running_node)));
+            self.trace.draw(|picture| {
+                picture.add_node_view(self.now, host_number, NodeView::from_node(running_node))
+            });
         }
     }
 

@@ -106,7 +106,7 @@ impl<A: Application> World<A> {
         }
         // Add the outcome to the HTML timeline.
         self.trace.draw(|picture| {
-            picture.client_hears(self.now, attempt.timeline_lane(), attempt.timeline_id(), &outcome)
+            picture.add_client_result(self.now, attempt.timeline_lane(), attempt.timeline_id(), &outcome)
         });
         if client_number >= FIRST_PROGRAM_CLIENT {
             self.on_program_outcome(attempt, outcome);

@@ -16,7 +16,7 @@ use crate::cluster::storage::block_device::DiskFaults;
 use crate::cluster::world::disk::{DatabaseImage, NodeDisk};
 use crate::cluster::world::names::Address;
 use crate::cluster::world::stored::Image;
-use crate::kit::runtime::clock::Skew;
+use crate::kit::runtime::clock::LocalClock;
 
 /// The hardware of a node. `M` is the state machine of the application.
 pub(super) struct Host<M> {
@@ -28,7 +28,7 @@ pub(super) struct Host<M> {
     pub(super) feature_level: u16,
     pub(super) disk: NodeDisk,
     /// The monotonic clock, which converts between the world's time and the time of the node.
-    pub(super) clock: Skew,
+    pub(super) clock: LocalClock,
     /// Error of the wall clock in seconds; positive if the clock is ahead.
     pub(super) wall_clock_error_seconds: i64,
     /// Whether a fault of the plan keeps the node from starting.
@@ -95,7 +95,7 @@ impl<M: StateMachine> Host<M> {
             last_process_number: 0,
             feature_level: FEATURE_LEVEL,
             disk,
-            clock: Skew::start(0),
+            clock: LocalClock::starting_at(0),
             wall_clock_error_seconds: 0,
             write_started_at: Instant::ORIGIN,
             is_kept_down: false,

@@ -381,7 +381,7 @@ impl<A: Application> World<A> {
     fn remove_process(&mut self, node: u64) -> Option<Process<A::Machine>> {
         let process = self.host(node).process.take()?;
         self.coverage.hit_many(Mark::ReadByLease, process.reads_by_lease());
-        self.trace.draw(|picture| picture.ended(self.now, node));
+        self.trace.draw(|picture| picture.add_node_stop(self.now, node));
         self.disconnect(node, &process);
         let host = self.host(node);
         // The next process does not wait for the work of this one.

@@ -42,7 +42,7 @@ impl<A: Application> World<A> {
         let now = self.now;
         let node = attempt.node;
         self.trace.draw(|timeline| {
-            timeline.client_sends(now, attempt.timeline_lane(), node, attempt.timeline_id(), &request)
+            timeline.add_client_request(now, attempt.timeline_lane(), node, attempt.timeline_id(), &request)
         });
         if attempt.is_local {
             self.queue.push(now + MICROSECOND, Event::Request { node, attempt, request });
@@ -182,8 +182,9 @@ impl<A: Application> World<A> {
             self.break_connection_soon(attempt);
         }
         self.coverage.observe_request(&request);
-        self.trace
-            .draw(|timeline| timeline.client_reaches(attempt.timeline_lane(), node, attempt.timeline_id()));
+        self.trace.draw(|timeline| {
+            timeline.expect_client_request(attempt.timeline_lane(), node, attempt.timeline_id())
+        });
         if !is_sender_announced {
             self.deliver(node, Input::sender(attempt.sender));
         }
@@ -198,8 +199,9 @@ impl<A: Application> World<A> {
         for response in process.claims.take_responses(request_id, &reply) {
             self.checkers.on_node_response(node_id, response);
         }
-        self.trace
-            .draw(|timeline| timeline.client_is_answered(attempt.timeline_lane(), attempt.timeline_id()));
+        self.trace.draw(|timeline| {
+            timeline.mark_last_event_as_reply(attempt.timeline_lane(), attempt.timeline_id())
+        });
         if attempt.is_local {
             self.queue.push(self.now + MICROSECOND, Event::ClientOutcome { attempt, outcome: Ok(reply) });
         } else {

@@ -8,11 +8,11 @@ use rivven_cluster::sorted_map::SortedMap;
 use serde::Serialize;
 
 use super::node_view::{NodeView, Role};
-use super::picture::{Arrow, End, Event, FaultBand, Lane, Picture};
+use super::picture::{Arrow, ArrowEnd, Event, FaultBand, Lane, Picture};
 use super::words;
 use super::words::Kind;
 
-const PAGE: &str = include_str!("page.html");
+const PAGE_TEMPLATE: &str = include_str!("page.html");
 /// Lists the scripts of the page, each with its placeholder in the HTML.
 macro_rules! scripts {
     ($($name:literal)*) => {
@@ -28,7 +28,7 @@ const SCRIPTS: &[(&str, &str)] = scripts!(
 const STYLE: (&str, &str) = ("/*STYLE*/", include_str!("style.css"));
 const DATA_PLACEHOLDER: &str = "/*RUN*/";
 /// Version of the data format.
-const FORMAT: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 /// Approximate limit on the texts of a page, in bytes. Beyond it, each text is truncated.
 const TEXT_BYTES_MAX: usize = 10 * 1024 * 1024;
 /// Time before the end of a run, in microseconds. Messages that were sent in this time may still be in flight.
@@ -153,17 +153,17 @@ struct StateColumns {
 
 /// All texts of the page, without duplicates.
 #[derive(Default)]
-struct Texts<'a> {
-    /// The index of each text in `in_order`.
+struct StringTable<'a> {
+    /// The index of each text in `strings`.
     indexes: SortedMap<&'a str, usize>,
-    in_order: Vec<&'a str>,
+    strings: Vec<&'a str>,
 }
 
-impl<'a> Texts<'a> {
+impl<'a> StringTable<'a> {
     fn intern(&mut self, text: &'a str) -> usize {
         *self.indexes.entry(text).or_insert_with(|| {
-            self.in_order.push(text);
-            self.in_order.len() - 1
+            self.strings.push(text);
+            self.strings.len() - 1
         })
     }
 }
@@ -177,7 +177,8 @@ pub fn html(picture: &Picture, caption: &Caption) -> String {
     // No text may close the HTML element that contains the data.
     let json = json.replace("</", "<\\/").replace("<!--", "<\\u0021--");
     let assets = SCRIPTS.iter().chain([&STYLE]);
-    let page = assets.fold(PAGE.to_owned(), |page, (placeholder, asset)| page.replace(placeholder, asset));
+    let page =
+        assets.fold(PAGE_TEMPLATE.to_owned(), |page, (placeholder, asset)| page.replace(placeholder, asset));
     page.replace(DATA_PLACEHOLDER, &json)
 }
 
@@ -195,26 +196,27 @@ fn page_data<'a>(picture: &'a Picture, caption: &'a Caption) -> Data<'a> {
     let lanes = lanes_of(picture);
     let lane_indexes: SortedMap<Lane, usize> =
         lanes.iter().enumerate().map(|(index, lane)| (*lane, index)).collect();
-    let mut texts = Texts::default();
-    let events = event_columns(picture, &lane_indexes, &mut texts);
-    let states = lanes.iter().map(|lane| state_columns(picture.node_views.get(lane), &mut texts)).collect();
-    let last_event_at = picture.last_at();
+    let mut string_table = StringTable::default();
+    let events = event_columns(picture, &lane_indexes, &mut string_table);
+    let states =
+        lanes.iter().map(|lane| state_columns(picture.node_views.get(lane), &mut string_table)).collect();
+    let last_event_micros = picture.last_at();
     let verdict = caption.verdict.as_ref();
     let last_event_index = picture.events.len().saturating_sub(1);
     Data {
-        format: FORMAT,
+        format: FORMAT_VERSION,
         title: &caption.title,
         command: &caption.command,
         about: &caption.about,
         verdict: verdict.map(|verdict| VerdictData { verdict, event: last_event_index }),
-        end: last_event_at,
-        lanes: lanes.iter().map(LaneData::of).collect(),
+        end: last_event_micros,
+        lanes: lanes.iter().map(LaneData::new).collect(),
         kinds: &Kind::NAMES,
         events,
-        messages: message_columns(picture, &lane_indexes, last_event_at),
-        faults: picture.fault_bands.iter().map(|band| FaultData::of(band, &lane_indexes)).collect(),
+        messages: message_columns(picture, &lane_indexes, last_event_micros),
+        faults: picture.fault_bands.iter().map(|band| FaultData::new(band, &lane_indexes)).collect(),
         states,
-        strings: texts.in_order,
+        strings: string_table.strings,
     }
 }
 
@@ -222,7 +224,7 @@ fn page_data<'a>(picture: &'a Picture, caption: &'a Caption) -> Data<'a> {
 fn lanes_of(picture: &Picture) -> Vec<Lane> {
     let mut lanes: Vec<Lane> = picture.events.iter().map(|event| event.lane).collect();
     lanes.extend(picture.node_views.keys());
-    lanes.extend(picture.arrows.iter().map(|arrow| arrow.to));
+    lanes.extend(picture.arrows.iter().map(|arrow| arrow.receiver));
     lanes.push(Lane::World);
     lanes.sort_unstable();
     lanes.dedup();
@@ -232,16 +234,16 @@ fn lanes_of(picture: &Picture) -> Vec<Lane> {
 fn event_columns<'a>(
     picture: &'a Picture,
     lane_indexes: &SortedMap<Lane, usize>,
-    texts: &mut Texts<'a>,
+    string_table: &mut StringTable<'a>,
 ) -> EventColumns {
     let mut columns = EventColumns::default();
-    let mut previous_at = 0;
-    for Event { at, lane, kind, text } in &picture.events {
-        columns.at.push(at - previous_at);
+    let mut previous_micros = 0;
+    for Event { at_micros, lane, kind, text } in &picture.events {
+        columns.at.push(at_micros - previous_micros);
         columns.lane.push(lane_indexes[lane]);
-        columns.kind.push(kind.number());
-        columns.text.push(texts.intern(text));
-        previous_at = *at;
+        columns.kind.push(kind.index());
+        columns.text.push(string_table.intern(text));
+        previous_micros = *at_micros;
     }
     columns
 }
@@ -249,36 +251,39 @@ fn event_columns<'a>(
 fn message_columns(
     picture: &Picture,
     lane_indexes: &SortedMap<Lane, usize>,
-    last_event_at: u64,
+    last_event_micros: u64,
 ) -> MessageColumns {
     let mut columns = MessageColumns::default();
-    for Arrow { from: send_event, to: receiver_lane, end } in &picture.arrows {
+    for Arrow { send_event_number, receiver, end } in &picture.arrows {
         // The picture no longer has the events before its first one.
-        let Some(send_index) = send_event.checked_sub(picture.first_event_number) else { continue };
-        let sent_at = picture.events[send_index].at;
+        let Some(send_index) = send_event_number.checked_sub(picture.first_event_number) else { continue };
+        let sent_at_micros = picture.events[send_index].at_micros;
         let (arrival, fate) = match end {
-            End::Arrived(event) => (Some(*event), MessageColumns::ARRIVED),
-            End::Copied(event) => (Some(*event), MessageColumns::DUPLICATED),
-            End::Open if sent_at + IN_FLIGHT_WINDOW_MICROS > last_event_at => {
+            ArrowEnd::Arrived(event) => (Some(*event), MessageColumns::ARRIVED),
+            ArrowEnd::Duplicated(event) => (Some(*event), MessageColumns::DUPLICATED),
+            ArrowEnd::Open if sent_at_micros + IN_FLIGHT_WINDOW_MICROS > last_event_micros => {
                 (None, MessageColumns::IN_FLIGHT)
             }
-            End::Open => (None, MessageColumns::LOST),
+            ArrowEnd::Open => (None, MessageColumns::LOST),
         };
         // An arrival is later than its sending. So if the sending is kept, the arrival is kept, too.
         let arrival = arrival.and_then(|event| i64::try_from(event - picture.first_event_number).ok());
         columns.from.push(send_index);
         columns.to.push(arrival.unwrap_or(MessageColumns::NO_ARRIVAL));
         columns.fate.push(fate);
-        columns.lane.push(lane_indexes[receiver_lane]);
+        columns.lane.push(lane_indexes[receiver]);
     }
     columns
 }
 
-fn state_columns<'a>(node_views: Option<&'a Vec<(u64, NodeView)>>, texts: &mut Texts<'a>) -> StateColumns {
+fn state_columns<'a>(
+    node_views: Option<&'a Vec<(u64, NodeView)>>,
+    string_table: &mut StringTable<'a>,
+) -> StateColumns {
     let mut columns = StateColumns::default();
     let Some(node_views) = node_views else { return columns };
-    for (at, node_view) in node_views {
-        columns.at.push(*at);
+    for (at_micros, node_view) in node_views {
+        columns.at.push(*at_micros);
         // The scripts of the page identify a role by this number.
         columns.role.push(match node_view.role {
             Role::Down => 0,
@@ -290,17 +295,17 @@ fn state_columns<'a>(node_views: Option<&'a Vec<(u64, NodeView)>>, texts: &mut T
         });
         columns.term.push(node_view.term);
         columns.leader.push(node_view.leader);
-        columns.commit.push(node_view.commit);
-        columns.applied.push(node_view.applied);
-        columns.epoch.push(node_view.epoch);
+        columns.commit.push(node_view.commit_index);
+        columns.applied.push(node_view.applied_index);
+        columns.epoch.push(node_view.leader_epoch);
         columns.high_watermark.push(node_view.high_watermark);
-        columns.text.push(texts.intern(&node_view.text));
+        columns.text.push(string_table.intern(&node_view.text));
     }
     columns
 }
 
 impl LaneData {
-    fn of(lane: &Lane) -> LaneData {
+    fn new(lane: &Lane) -> LaneData {
         let kind = match lane {
             Lane::Node(_) => "node",
             Lane::Application(_) | Lane::Resource(_) | Lane::Test | Lane::Client(_) | Lane::Clients => {
@@ -313,10 +318,10 @@ impl LaneData {
 }
 
 impl FaultData<'_> {
-    fn of<'a>(band: &'a FaultBand, lane_indexes: &SortedMap<Lane, usize>) -> FaultData<'a> {
-        let FaultBand { kind, begins, ends, lanes: affected_lanes, text, .. } = band;
+    fn new<'a>(band: &'a FaultBand, lane_indexes: &SortedMap<Lane, usize>) -> FaultData<'a> {
+        let FaultBand { kind, begins_micros, ends_micros, lanes: affected_lanes, text, .. } = band;
         let lanes = affected_lanes.iter().filter_map(|lane| lane_indexes.get(lane).copied()).collect();
-        FaultData { kind, begins: *begins, ends: *ends, lanes, text }
+        FaultData { kind, begins: *begins_micros, ends: *ends_micros, lanes, text }
     }
 }
 
@@ -332,16 +337,16 @@ mod tests {
         NodeId::new(number).unwrap()
     }
 
-    fn drawn(most: usize) -> Picture {
-        let mut picture = Picture::new(most);
+    fn sample_picture(events_max: usize) -> Picture {
+        let mut picture = Picture::new(events_max);
         let message = || Message::Dismissed { node: node(9) };
         for at in 1..=3 {
             let output = Output::Send { to: Peer::Node(node(2)), message: message() };
-            picture.record(at * 1_000_000_000, &Record::Output { node: 1, output: &output });
+            picture.add_record(at * 1_000_000_000, &Record::Output { node: 1, output: &output });
         }
         let input = Input::Message { from: node(1), message: message() };
-        picture.record(4_000_000_000, &Record::Input { node: 2, now: 0, input: &input });
-        picture.settled(4_000_000_000, 2, NodeView { term: 7, ..NodeView::down() });
+        picture.add_record(4_000_000_000, &Record::Input { node: 2, now: 0, input: &input });
+        picture.add_node_view(4_000_000_000, 2, NodeView { term: 7, ..NodeView::down() });
         picture
     }
 
@@ -353,7 +358,7 @@ mod tests {
 
     #[test]
     fn page_is_complete_and_self_contained() {
-        let page = html(&drawn(10), &Caption::default());
+        let page = html(&sample_picture(10), &Caption::default());
         for part in
             ["/*SCRIPT", "/*STYLE*/", DATA_PLACEHOLDER, "src=", "@import", "url(", "http://", "https://"]
         {
@@ -368,7 +373,7 @@ mod tests {
     fn page_data_contains_lanes_events_messages_and_states() {
         let verdict = Verdict { rule: "committed".to_owned(), text: "it </script> is not".to_owned() };
         let caption = Caption { title: "a run".to_owned(), verdict: Some(verdict), ..Caption::default() };
-        let data = data_of(&html(&drawn(10), &caption));
+        let data = data_of(&html(&sample_picture(10), &caption));
         assert_eq!(data["title"], "a run");
         assert_eq!(
             (&data["verdict"]["event"], &data["verdict"]["text"]),
@@ -404,7 +409,7 @@ mod tests {
 
     #[test]
     fn page_has_no_references_to_dropped_events() {
-        let data = data_of(&html(&drawn(2), &Caption::default()));
+        let data = data_of(&html(&sample_picture(2), &Caption::default()));
         assert_eq!(data["messages"]["from"], serde_json::json!([0]));
         assert_eq!(data["messages"]["to"], serde_json::json!([-1]), "the first of the three arrived");
     }
