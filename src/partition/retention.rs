@@ -508,7 +508,7 @@ mod tests {
     }
 
     fn begin(chunks: &Chunks, retention: Retention, wall: u32) -> Option<u64> {
-        chunks.begin(&inputs(retention, wall)).map(Offset::value)
+        chunks.begin(&keep(retention, wall)).map(Offset::value)
     }
 
     #[test]
