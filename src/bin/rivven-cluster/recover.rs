@@ -37,10 +37,11 @@ pub fn recover(options: &Options) -> Result<(), Failure> {
     let (owner, mut storage) = open_store_for_writing(&node_file)?;
     let durable_state = storage.recover()?;
     let wall_time = TokioClock::start().wall();
+    // `survive_*` only plan the recovery. Nothing changes until its batch is written.
     let recovery = if options.independent {
         let recovery = durable_state.survive_independently(owner.node, wall_time, system_entropy()?)?;
         node_file.check_recovery(&durable_state, &recovery, options.independent)?;
-        print_recovery_plan(&owner, &recovery, None)?;
+        print_recovery_plan(&owner, &recovery)?;
         println!("It becomes an independent cluster, and can never be a member of the original one again.");
         let address = &node_file.runnable.advertise_address;
         if durable_state.address_of(owner.node).as_ref() == Some(address) {
@@ -52,7 +53,9 @@ pub fn recover(options: &Options) -> Result<(), Failure> {
     } else {
         let recovery = durable_state.survive_at(owner.node, wall_time)?;
         node_file.check_recovery(&durable_state, &recovery, options.independent)?;
-        print_recovery_plan(&owner, &recovery, Some(STEPS_BEFORE_CONFIRMING))?;
+        print_recovery_plan(&owner, &recovery)?;
+        warn_of_split_brain(&owner, &recovery, STEPS_BEFORE_CONFIRMING);
+        // Each recovery or restore starts a new generation of the cluster, which halts the nodes of earlier ones.
         if let Some(Superseded { by: later_generation, .. }) = durable_state.superseded() {
             println!(
                 "The generation {later_generation} has stopped this node. Its nodes stop in turn when they meet this one."
@@ -73,13 +76,13 @@ pub fn recover(options: &Options) -> Result<(), Failure> {
         return Err(Failure("nothing was changed".to_owned()));
     }
     storage.write(&recovery.batch)?;
-    // The node records it at its start, too.
+    // Caches the new generation, and forgets the addresses of the former members.
     node_file.note_recovery(&recovery);
     println!("node {} is now the only voter. {NEXT_STEPS}", owner.node);
     Ok(())
 }
 
-/// Opens the store of a stopped node.
+/// Locks and opens the store of a stopped node. Also returns the cluster name and node ID that own the store.
 pub fn open_store_for_writing(
     node_file: &NodeFile,
 ) -> Result<(Owner, SegmentStorage<SystemFolder>), Failure> {
@@ -105,7 +108,7 @@ pub const NEXT_STEPS: &str = "Start it, and add nodes with new IDs and empty dat
 /// Maximum number of partitions that a message names.
 const LISTED_PARTITIONS_MAX: usize = 20;
 
-/// Lists partitions, up to [`LISTED_PARTITIONS_MAX`].
+/// Formats pairs of a topic name and a partition number as `a/0, b/1`, up to [`LISTED_PARTITIONS_MAX`] of them.
 pub fn format_partitions(partitions: &[(String, u32)]) -> String {
     let listed_names =
         partitions.iter().take(LISTED_PARTITIONS_MAX).map(|(topic, number)| format!("{topic}/{number}"));
@@ -117,11 +120,11 @@ pub fn format_partitions(partitions: &[(String, u32)]) -> String {
     }
 }
 
-/// Prints which partitions the remaining node holds, and what is lost.
+/// Prints how many partitions the surviving node has, and which ones lose records.
 fn print_partition_losses(holdings: &Holdings) {
-    let Holdings { complete, partial, missing } = holdings;
+    let Holdings { complete: complete_count, partial, missing } = holdings;
     println!(
-        "  partitions on this node      {complete} complete, {} incomplete, {} missing",
+        "  partitions on this node      {complete_count} complete, {} incomplete, {} missing",
         partial.len(),
         missing.len()
     );
@@ -136,20 +139,11 @@ fn print_partition_losses(holdings: &Holdings) {
     }
 }
 
-/// Prints what the remaining node keeps, and what is lost. If there were other members, a warning and the `advice` follow, if there is any.
-pub fn print_recovery_plan(
-    owner: &Owner,
-    recovery: &ForcedRecovery,
-    advice: Option<&str>,
-) -> Result<(), Failure> {
-    let join_with_commas = |nodes: &mut dyn Iterator<Item = String>| nodes.collect::<Vec<_>>().join(", ");
-    let membership = &recovery.members;
-    let other_members = membership.members().filter(|node| *node != owner.node);
+/// Prints what the surviving node keeps, and what is lost.
+pub fn print_recovery_plan(owner: &Owner, recovery: &ForcedRecovery) -> Result<(), Failure> {
+    let voters: Vec<String> = recovery.members.voters().iter().map(ToString::to_string).collect();
     println!("node {} of cluster {}", owner.node, owner.cluster);
-    println!(
-        "  voters, as far as it knows   {}",
-        join_with_commas(&mut membership.voters().iter().map(ToString::to_string))
-    );
+    println!("  voters, as far as it knows   {}", voters.join(", "));
     println!("  its log ends at index        {}, in term {}", recovery.last, recovery.last_term);
     println!("  known to be committed up to  {}", recovery.commit);
     print_partition_losses(&recovery.holdings(owner.node)?);
@@ -158,17 +152,21 @@ pub fn print_recovery_plan(
     );
     println!("LOST: acknowledged commands after index {} in the logs of other nodes.", recovery.last);
     println!("LOST: revocations and restrictions after that index. Repeat them with `access`.");
-    let other_members = join_with_commas(&mut other_members.map(|node| node.to_string()));
-    if !other_members.is_empty()
-        && let Some(advice) = advice
-    {
-        println!(
-            "NEVER START AGAIN: {other_members}. If they run and have a quorum, there will be two clusters"
-        );
-        let sentence_end =
-            if recovery.lineage(owner.node).is_some() { ", until they reach this node and stop" } else { "" };
-        println!("(split brain){sentence_end}.");
-        println!("{advice}");
-    }
     Ok(())
+}
+
+/// If the cluster had other members, warns that they must never start again, and prints `advice`.
+pub fn warn_of_split_brain(owner: &Owner, recovery: &ForcedRecovery, advice: &str) {
+    let other_ids: Vec<String> =
+        recovery.members.members().filter(|node| *node != owner.node).map(|node| node.to_string()).collect();
+    if other_ids.is_empty() {
+        return;
+    }
+    let other_members = other_ids.join(", ");
+    println!("NEVER START AGAIN: {other_members}. If they run and have a quorum, there will be two clusters");
+    // The old members can detect a recovery only if the cluster records its lineage (its ID and generation).
+    let sentence_end =
+        if recovery.lineage(owner.node).is_some() { ", until they reach this node and stop" } else { "" };
+    println!("(split brain){sentence_end}.");
+    println!("{advice}");
 }

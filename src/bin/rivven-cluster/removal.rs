@@ -10,9 +10,9 @@ use rivven_cluster::sorted_map::SortedMap;
 /// The consequences of a removal, as warnings for the operator.
 #[derive(Default)]
 pub struct Consequences {
-    /// Partitions whose only complete copy is on a removed node.
+    /// Warnings about partitions whose only complete replica is on a leaving node.
     pub losses: Vec<String>,
-    /// Topics that keep their records, but stop accepting writes.
+    /// Warnings about topics that keep their records, but stop accepting writes.
     pub outages: Vec<String>,
 }
 
@@ -21,17 +21,19 @@ impl Consequences {
         let is_remaining_member = |node: NodeId| {
             !leaving_nodes.contains(&node) && members.members.iter().any(|member| member.node == node)
         };
-        let losses =
-            leaving_nodes.iter().flat_map(|node| losses(*node, is_remaining_member, metadata)).collect();
+        let losses = leaving_nodes
+            .iter()
+            .flat_map(|node| describe_losses(*node, is_remaining_member, metadata))
+            .collect();
         let mut unwritable_topics = BTreeSet::new();
         for (id, partition) in metadata.all_partitions() {
             let Some(topic) = metadata.topic(id.topic) else { continue };
-            let remaining_in_sync =
+            let remaining_isr_size =
                 partition.in_sync.iter().filter(|node| is_remaining_member(**node)).count();
-            let is_affected = leaving_nodes.iter().any(|node| partition.replicas.contains(node));
+            let loses_replica = leaving_nodes.iter().any(|node| partition.replicas.contains(node));
             let min_in_sync = partition.min_in_sync(topic.spec.min_in_sync);
-            // A partition that keeps no in-sync replica is among the losses.
-            if is_affected && remaining_in_sync > 0 && remaining_in_sync < min_in_sync {
+            // A partition that keeps no in-sync replica is reported in `losses` instead.
+            if loses_replica && remaining_isr_size > 0 && remaining_isr_size < min_in_sync {
                 unwritable_topics.insert(topic.spec.name.as_str());
             }
         }
@@ -45,22 +47,30 @@ impl Consequences {
     }
 }
 
-fn losses(node: NodeId, is_remaining_member: impl Fn(NodeId) -> bool, metadata: &Metadata) -> Vec<String> {
-    let mut topics: SortedMap<&str, Vec<String>> = SortedMap::new();
-    for (topic, number) in metadata.partitions_lost_with(node, is_remaining_member) {
-        topics.entry(topic).or_default().push(number.to_string());
+/// Returns one warning for each topic that has partitions whose last complete replica is on `node`.
+fn describe_losses(
+    node: NodeId,
+    is_remaining_member: impl Fn(NodeId) -> bool,
+    metadata: &Metadata,
+) -> Vec<String> {
+    let mut lost_partitions_by_topic: SortedMap<&str, Vec<String>> = SortedMap::new();
+    for (topic_name, number) in metadata.partitions_lost_with(node, is_remaining_member) {
+        lost_partitions_by_topic.entry(topic_name).or_default().push(number.to_string());
     }
-    let describe = |(topic, partition_numbers): (&str, Vec<String>)| {
-        let duration_text = if metadata.topic_named(topic).is_some_and(|(_, topic)| topic.spec.replicas > 1) {
-            format!("until you give up their records with `topic elect {topic} --unsafe`")
+    let mut warnings = Vec::new();
+    for (topic_name, partition_numbers) in lost_partitions_by_topic {
+        let is_replicated =
+            metadata.topic_named(topic_name).is_some_and(|(_, topic)| topic.spec.replicas > 1);
+        let how_long = if is_replicated {
+            format!("until you give up their records with `topic elect {topic_name} --unsafe`")
         } else {
             "for good, because the topic has no other replica".to_owned()
         };
-        format!(
-            "no member but node {node} has a complete copy of these partitions of topic {topic:?}: {}. Without it, they have \
-             no leader {duration_text}. To keep them, run `node drain {node}` while the node runs",
+        warnings.push(format!(
+            "no member but node {node} has a complete copy of these partitions of topic {topic_name:?}: {}. Without it, they have \
+             no leader {how_long}. To keep them, run `node drain {node}` while the node runs",
             partition_numbers.join(", ")
-        )
-    };
-    topics.into_iter().map(describe).collect()
+        ));
+    }
+    warnings
 }

@@ -4,20 +4,18 @@ use std::io::{BufReader, Read};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use rivven_cluster::access::CertificateId;
-use rivven_cluster::access::Revocation;
+use rivven_cluster::access::{CertificateId, Revocation};
 use rivven_cluster::config::{NodeFile, NodeFolder, OfflineError, RestoreOptions};
 use rivven_cluster::driver::backup::{Backup, BackupError, check_vacant};
 use rivven_cluster::driver::{StorageError, SystemFolder};
 use rivven_cluster::id::PeerName;
-use rivven_cluster::node::Caller;
-use rivven_cluster::quic::Authority;
-use rivven_cluster::quic::system_entropy;
+use rivven_cluster::node::{Caller, ForcedRecovery};
+use rivven_cluster::quic::{Authority, system_entropy};
 
 use crate::confirm::confirm_by_name;
 use crate::offline::open_backup_input;
 use crate::output::Failure;
-use crate::recover::{NEXT_STEPS, print_recovery_plan};
+use crate::recover::{NEXT_STEPS, print_recovery_plan, warn_of_split_brain};
 use crate::{file, join, values};
 
 /// Restore a backup as a new single-voter cluster.
@@ -66,31 +64,33 @@ pub struct Options {
     abandon: bool,
 }
 
-/// Condition for restoring a backup of a cluster that had other members.
+/// Printed before the confirmation if the cluster of the backup had other members.
 const PREFER_RECOVER_ADVICE: &str =
     "Restore a backup only if all nodes are lost. If one survives, run `recover` on it instead.";
 
 pub fn restore(options: &Options) -> Result<(), Failure> {
-    let config_path =
-        options.folder.as_ref().map_or_else(|| options.config.clone(), |folder| folder.join("node.yaml"));
+    let config_path = match &options.folder {
+        Some(folder) => folder.join("node.yaml"),
+        None => options.config.clone(),
+    };
+    // `--from` may be omitted only with `--abandon`.
     let Some(backup_path) = &options.from else { return abandon(&config_path) };
     let existing_config = if config_path.exists() { Some(NodeFile::read(&config_path)?) } else { None };
-    let mark_as_unfinished = || mark_unfinished(options, &config_path, existing_config.as_ref());
     // Without --yes, the operator can still decline, which must leave the directory unchanged. It is then marked only if
     // the restore fails.
     if options.yes {
-        mark_as_unfinished();
+        mark_unfinished(options, &config_path, existing_config.as_ref());
     }
     match confirm_and_restore(options, backup_path, &config_path, existing_config.as_ref()) {
         Ok(Outcome::Restored) => Ok(()),
         Ok(Outcome::Declined) => Err(Failure("nothing was changed".to_owned())),
-        Err(Failure(reason)) => Err(Failure(match mark_as_unfinished() {
-            Some(data_dir) => {
-                let place = data_dir.display().to_string();
-                format!("{reason}\n{}", StorageError::Unfinished { place })
-            }
-            None => reason,
-        })),
+        Err(Failure(reason)) => {
+            let Some(data_dir) = mark_unfinished(options, &config_path, existing_config.as_ref()) else {
+                return Err(Failure(reason));
+            };
+            let unfinished_note = StorageError::Unfinished { place: data_dir.display().to_string() };
+            Err(Failure(format!("{reason}\n{unfinished_note}")))
+        }
     }
 }
 
@@ -108,7 +108,7 @@ fn mark_unfinished(
     }
     // Without a CA, the operator has to run `init` next, which a marker would prevent.
     let has_authority = options.authority.is_some() || config_path.with_file_name("authority").exists();
-    if !config_path.ends_with("node.yaml") || !has_authority {
+    if !has_standard_name(config_path) || !has_authority {
         return None;
     }
     let is_marked = open_node_folder(config_path).ok()?.begin_restore().ok()?;
@@ -116,10 +116,11 @@ fn mark_unfinished(
 }
 
 fn abandon(config_path: &Path) -> Result<(), Failure> {
-    let (was_unfinished, data_dir) = if config_path.ends_with("node.yaml")
+    // A restore that sets up the whole node can fail before it has written the configuration file.
+    let has_only_data_dir = has_standard_name(config_path)
         && !config_path.exists()
-        && config_path.with_file_name("data").exists()
-    {
+        && config_path.with_file_name("data").exists();
+    let (was_unfinished, data_dir) = if has_only_data_dir {
         (open_node_folder(config_path)?.abandon_restore()?, config_path.with_file_name("data"))
     } else {
         let node_file = file::read(config_path)?;
@@ -137,6 +138,12 @@ fn abandon(config_path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Returns whether the file has the name that [`NodeFolder`] uses. Only then can a whole node be set up next to it.
+fn has_standard_name(config_path: &Path) -> bool {
+    config_path.ends_with("node.yaml")
+}
+
+/// Opens the directory that contains the configuration file.
 fn open_node_folder(config_path: &Path) -> Result<NodeFolder, Failure> {
     Ok(NodeFolder::open(config_path.parent().unwrap_or(config_path))?)
 }
@@ -154,33 +161,41 @@ fn confirm_and_restore(
 ) -> Result<Outcome, Failure> {
     let to_input_failure =
         |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", backup_path.display()));
-    // `Some` if only the data is restored, for the node of this file. `None` if the whole node is set up.
+    // `Some` if only the data is restored, and the configuration file is kept. `None` if the whole node is set up.
     let kept_config = if options.sets_up_whole_node() { None } else { existing_config };
-    let open_backup = || {
+    let open_backup = || -> Result<_, Failure> {
         let input = BufReader::new(open_backup_input(backup_path).map_err(|error| to_input_failure(&error))?);
         let backup = Backup::read(input).map_err(|error| to_input_failure(&error))?;
+        // This binary has no database, so this rejects the backup of a state machine that needs one.
         backup.check_database()?;
         let backup = if options.independent { backup.independent(system_entropy()?) } else { backup };
         match kept_config {
+            // The backup takes on the cluster name and node ID of the configuration file.
             Some(node_file) => node_file.adopt_backup(backup).map_err(|error| to_input_failure(&error)),
-            None => Ok::<_, Failure>(backup),
+            None => Ok(backup),
         }
     };
     let backup = open_backup()?;
     let owner = backup.owner().clone();
     check_preconditions(options, config_path, existing_config, &backup)?;
-    let advice = if options.independent { None } else { Some(PREFER_RECOVER_ADVICE) };
-    // The cluster state at the beginning of the backup, which is known without reading the records.
+    let print_plan = |recovery: &ForcedRecovery| -> Result<(), Failure> {
+        print_recovery_plan(&owner, recovery)?;
+        if !options.independent {
+            warn_of_split_brain(&owner, recovery, PREFER_RECOVER_ADVICE);
+        }
+        Ok(())
+    };
+    // `survivor` plans the recovery from the head of the backup. Only `preview` reads to the end, which lists missing records.
     let preliminary_recovery = backup.survivor()?;
     let can_read_twice = backup_path.is_file() && backup_path != Path::new("-");
     if can_read_twice {
         let (recovery, gaps) = open_backup()?.preview().map_err(|error| to_input_failure(&error))?;
-        print_recovery_plan(&owner, &recovery, advice)?;
-        for gap in gaps.iter() {
+        print_plan(&recovery)?;
+        for gap in &gaps {
             println!("LOST: {gap}");
         }
     } else {
-        print_recovery_plan(&owner, &preliminary_recovery, advice)?;
+        print_plan(&preliminary_recovery)?;
         println!("A stream can be read only once, so the records that it lacks are reported at its end.");
     }
     if !options.yes && !confirm_by_name("cluster", owner.cluster.as_str())? {
@@ -199,30 +214,41 @@ fn confirm_and_restore(
         "node {} is restored up to index {}, as the only voter. {NEXT_STEPS}",
         owner.node, backup_summary.last
     );
-    if kept_config.is_none() {
-        let address = NodeFile::read(config_path)?.runnable.advertise_address;
-        println!(
-            "Its file is {}, and its address {address}. `token create` lets other hosts join it.",
-            config_path.display()
-        );
+    if kept_config.is_some() {
+        warn_of_missing_operator_certificate(config_path);
+    } else {
+        print_new_node(config_path)?;
         warn_of_missing_root(config_path);
-    } else if !file::operator_key_stem(config_path).with_extension("pem").exists() {
+    }
+    warn_of_revoked_operator(config_path, &preliminary_recovery);
+    Ok(Outcome::Restored)
+}
+
+fn print_new_node(config_path: &Path) -> Result<(), Failure> {
+    let address = NodeFile::read(config_path)?.runnable.advertise_address;
+    println!(
+        "Its file is {}, and its address {address}. `token create` lets other hosts join it.",
+        config_path.display()
+    );
+    Ok(())
+}
+
+fn warn_of_missing_operator_certificate(config_path: &Path) {
+    if !file::operator_key_stem(config_path).with_extension("pem").exists() {
         println!(
             "Only its data was restored. `token create` needs an operator certificate (--operator), and the CA key. To set \
              up the whole node, empty the data directory and repeat this with --authority."
         );
     }
-    let operator_revocation = Revocation::Name(Caller::Operator.into());
-    if preliminary_recovery
-        .policy()
-        .is_some_and(|policy| policy.revocations().any(|revocation| *revocation == operator_revocation))
-    {
-        warn_of_revoked_operator(config_path);
-    }
-    Ok(Outcome::Restored)
 }
 
-fn warn_of_revoked_operator(config_path: &Path) {
+/// Warns if the restored access policy revokes the unnamed operator, whose certificate `operator.pem` normally is.
+fn warn_of_revoked_operator(config_path: &Path, recovery: &ForcedRecovery) {
+    let Some(policy) = recovery.policy() else { return };
+    let operator_revocation = Revocation::Name(Caller::Operator.into());
+    if !policy.revocations().any(|revocation| *revocation == operator_revocation) {
+        return;
+    }
     match CertificateId::read(&file::operator_key_stem(config_path).with_extension("pem")) {
         Ok((_, principal)) if principal.name().is_some() => {
             println!("The name `operator` is revoked, so operator.pem is for {principal}.")
@@ -256,7 +282,8 @@ fn check_preconditions(
     existing_config: Option<&NodeFile>,
     backup: &Backup<impl Read>,
 ) -> Result<(), Failure> {
-    if (existing_config.is_none() || options.sets_up_whole_node()) && !config_path.ends_with("node.yaml") {
+    let writes_config = existing_config.is_none() || options.sets_up_whole_node();
+    if writes_config && !has_standard_name(config_path) {
         let advice = "to set up a whole node, name its directory with --folder; to restore only the data, name the node's \
                       existing file with --config, and omit --authority, --address and --metrics";
         return Err(Failure(format!("{}: {advice}", config_path.display())));
@@ -268,6 +295,7 @@ fn check_preconditions(
     if let Some(node_file) = existing_config
         && node_file.runnable.data_dir.exists()
     {
+        // Opens the directory read-only, and fails if it has data.
         check_vacant(&SystemFolder::look(&node_file.runnable.data_dir)?)?;
     }
     Ok(())

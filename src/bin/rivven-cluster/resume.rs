@@ -1,4 +1,7 @@
-//! `resume`: lets a node start again that a later generation of its cluster has stopped.
+//! `resume`: lets a superseded node start again.
+//!
+//! Each `recover` or `restore` starts a new generation of a cluster. A node that meets a later generation is superseded, and
+//! halts to prevent split brain.
 
 use std::path::PathBuf;
 
@@ -27,9 +30,10 @@ pub struct Options {
 }
 
 pub fn resume(options: &Options) -> Result<(), Failure> {
-    let (owner, mut storage) = open_store_for_writing(&crate::file::read(&options.config)?)?;
+    let node_file = crate::file::read(&options.config)?;
+    let (owner, mut storage) = open_store_for_writing(&node_file)?;
     let durable_state = storage.recover()?;
-    // Only a superseded node has a batch that undoes its halt.
+    // `resume` only returns the write that clears the halt. Both results are `None` unless the node is superseded.
     let (Some(superseded), Some(resume_batch)) = (durable_state.superseded(), durable_state.resume()) else {
         println!("no later generation has stopped node {}; nothing was changed", owner.node);
         return Ok(());

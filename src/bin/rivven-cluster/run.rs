@@ -8,8 +8,7 @@ use rivven_cluster::driver::DriverError;
 use rivven_cluster::driver::recorder::Trigger;
 use rivven_cluster::kv::KeyValue;
 use rivven_cluster::node::Halt;
-use rivven_cluster::quic::Authority;
-use rivven_cluster::quic::RaftNodeError;
+use rivven_cluster::quic::{Authority, RaftNodeError};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::events::{enable_timestamps, print_json, print_line, print_text};
@@ -80,6 +79,7 @@ pub async fn run(options: &Options) -> Result<ExitCode, Failure> {
         Ok(()) => Ok(ExitCode::SUCCESS),
         Err(RunError::Transient(failure)) => Err(failure),
         Err(RunError::Permanent(failure)) => {
+            // Printed here, because returning the failure would make the exit code 1.
             LOG.send(format!("error: {failure}\n").into_bytes());
             Ok(ExitCode::from(EXIT_PERMANENT_FAILURE))
         }
@@ -87,10 +87,12 @@ pub async fn run(options: &Options) -> Result<ExitCode, Failure> {
 }
 
 async fn run_node(options: &Options) -> Result<(), RunError> {
+    // Starts the thread that prints the node's events.
     EVENTS.start(&std::io::stdout())?;
     let mut stop_signals =
         Signals::listen(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
     let dump_signal = signal(SignalKind::user_defined1())?;
+    // Waits while the `hold` file exists and, with `--join`, until the node is set up.
     tokio::select! {
         biased;
         prepare_result = options.unattended.prepare(&options.config) => {
@@ -101,15 +103,15 @@ async fn run_node(options: &Options) -> Result<(), RunError> {
     let mut node_file = crate::file::read(&options.config).map_err(RunError::Permanent)?;
     // With `--found`, the node bootstraps a new cluster.
     node_file.founds = options.found;
-    if let Some(directory) = &options.authority
-        && !Authority::exists(directory)
-    {
-        tracing::warn!(
-            "{} has no ca.pem and ca.key, so this node signs no joining node until it has",
-            directory.display()
-        );
+    if let Some(directory) = &options.authority {
+        if !Authority::exists(directory) {
+            tracing::warn!(
+                "{} has no ca.pem and ca.key, so this node signs no joining node until it has",
+                directory.display()
+            );
+        }
+        node_file.authority = directory.clone();
     }
-    node_file.authority = options.authority.clone().unwrap_or(node_file.authority);
     let node_id = node_file.settings.node_id;
     let bind_address = node_file.settings.bind_address;
     let advertise_address = node_file.runnable.advertise_address.clone();
@@ -120,11 +122,11 @@ async fn run_node(options: &Options) -> Result<(), RunError> {
     let start_result = tokio::select! {
         biased;
         start_result = node_file.start_boxed(Box::new(KeyValue::default()), print_event) => start_result,
-        // Opening the store can take long, and tolerates a crash at any point.
+        // Opening the store can take long. It is safe to interrupt, because it tolerates a crash at any point.
         _ = stop_signals.next() => return Ok(()),
     };
     let node = start_result.map_err(|error| RunError::new(&error, error.needs_correction()))?;
-    // Registers the counter, so that it is exported before the first line is dropped.
+    // Registers the counter of dropped output lines, so that it is exported while it is still zero.
     metrics::counter!("rivven_lines_dropped_total").increment(0);
     if !options.json {
         print_line(&format!("node {node_id} listens on {bind_address}, and advertises {advertise_address}"));
@@ -139,6 +141,7 @@ async fn run_node(options: &Options) -> Result<(), RunError> {
             Err(RaftNodeError::Driver(error)) => Err(RunError::new(&error, error.needs_correction())),
             Err(error) => Err(error.into()),
         },
+        // This never completes.
         () = supervisor.feed_watchdog() => {}
         _ = stop_signals.next() => {}
     }
@@ -146,7 +149,10 @@ async fn run_node(options: &Options) -> Result<(), RunError> {
     tokio::select! {
         biased;
         stop_result = node.shutdown() => stop_result?,
-        () = stop_signals.wait_for_second_request() => return Err(RunError::Transient(Failure("a second signal has cut the graceful shutdown short".to_owned()))),
+        () = stop_signals.wait_for_second_request() => {
+            let failure = Failure("a second signal has cut the graceful shutdown short".to_owned());
+            return Err(RunError::Transient(failure));
+        }
     }
     if !options.json {
         print_line(&format!("node {node_id} has stopped"));
@@ -154,11 +160,14 @@ async fn run_node(options: &Options) -> Result<(), RunError> {
     Ok(())
 }
 
-/// Writes the recording to a file on each SIGUSR1. The log reports the result.
+/// Makes the flight recorder write its recording to a file on each SIGUSR1.
 async fn dump_recording_on_signal(mut dump_signal: Signal, recorder: Option<Trigger>) {
     while dump_signal.recv().await.is_some() {
         match &recorder {
-            Some(recorder) => drop(recorder.write().await),
+            Some(recorder) => {
+                // The recorder logs the result itself.
+                let _ = recorder.write().await;
+            }
             None => {
                 tracing::warn!(
                     "ignored SIGUSR1: the configuration file disables the recorder (`recorder: enabled: false`)"

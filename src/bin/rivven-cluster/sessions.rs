@@ -26,7 +26,7 @@ enum Action {
         #[command(flatten)]
         connection: ConnectionOptions,
         /// Only the sessions of a name, such as `shop.client`, or the one with an ID.
-        #[arg(value_name = "NAME|ID", value_parser = selector)]
+        #[arg(value_name = "NAME|ID", value_parser = parse_selector)]
         selector: Option<SessionSelector>,
         /// Print JSON.
         #[arg(long)]
@@ -39,7 +39,7 @@ enum Action {
         #[command(flatten)]
         connection: ConnectionOptions,
         /// All sessions of a name, such as `shop.client`, or the one with an ID.
-        #[arg(value_name = "NAME|ID", value_parser = selector)]
+        #[arg(value_name = "NAME|ID", value_parser = parse_selector)]
         selector: SessionSelector,
         /// Release the locks and keys at once. A holder that still runs can then work beside the next one.
         #[arg(long = "unsafe")]
@@ -47,24 +47,28 @@ enum Action {
     },
 }
 
-fn selector(text: &str) -> Result<SessionSelector, String> {
+/// Parses the ID of a session, which is a log index, or the name of an owner.
+fn parse_selector(text: &str) -> Result<SessionSelector, String> {
     if let Ok(id) = text.parse() {
         return Ok(SessionSelector::Id(LogIndex::new(id)));
     }
     text.parse().map(SessionSelector::Of).map_err(|error| format!("{error}; or the ID of a session"))
 }
 
-pub async fn session(Options { action }: &Options) -> Result<(), Failure> {
+pub async fn session(options: &Options) -> Result<(), Failure> {
+    let action = &options.action;
     let (Action::List { connection, .. } | Action::End { connection, .. }) = action;
     let client = connection.for_administration().client()?;
     match action {
         Action::List { selector, json, .. } => {
             let sessions = client.sessions(selector.unwrap_or(SessionSelector::All)).await?;
             if *json {
-                print_json(&Vec::from_iter(sessions.iter().map(to_json)))?;
+                print_json(&sessions.iter().map(session_to_json).collect::<Vec<_>>())?;
             } else {
                 println!("{:>10}  {:<24} {:>8} {:>8}  state", "session", "owner", "ttl (s)", "left (s)");
-                sessions.iter().for_each(print_session);
+                for session in &sessions {
+                    print_session(session);
+                }
             }
         }
         Action::End { selector, is_unsafe, .. } => end_sessions(&client, *selector, *is_unsafe).await?,
@@ -75,10 +79,11 @@ pub async fn session(Options { action }: &Options) -> Result<(), Failure> {
 
 async fn end_sessions(client: &Client, selector: SessionSelector, is_unsafe: bool) -> Result<(), Failure> {
     let release = if is_unsafe { Release::UnsafeImmediate } else { Release::AtExpiry };
-    let ended_text = match &client.end_sessions(selector, release).await?[..] {
+    let ended_ids = client.end_sessions(selector, release).await?;
+    let ended_text = match &ended_ids[..] {
         [] => return Err(Failure("no open session has this name or ID: see `session list`".to_owned())),
         [id] => format!("session {id}"),
-        session_ids => format!("{} sessions", session_ids.len()),
+        _ => format!("{} sessions", ended_ids.len()),
     };
     if is_unsafe {
         println!("ended {ended_text}; the locks and keys are released");
@@ -96,25 +101,24 @@ fn print_session(session: &SessionStatus) {
     let remaining_seconds = session.remaining.as_secs();
     let state = if session.is_ended { "ended" } else { "open" };
     println!("{:>10}  {owner:<24} {ttl_seconds:>8} {remaining_seconds:>8}  {state}", session.id.value());
+    // The details are aligned with the owner column.
+    let indent = " ".repeat(12);
     if let Some(description) = &session.description {
-        println!("{:12}{}", "", String::from_utf8_lossy(description).escape_debug());
+        println!("{indent}{}", String::from_utf8_lossy(description).escape_debug());
     }
-    for queue_entry in &session.places {
-        println!(
-            "{:12}{} {:?}{}",
-            "",
-            queue_kind(queue_entry),
-            queue_entry.name,
-            if queue_entry.is_waiting { " (waiting)" } else { "" }
-        );
+    // A place is an entry in the queue of a lock, election, semaphore, barrier or service.
+    for place in &session.places {
+        let waiting_note = if place.is_waiting { " (waiting)" } else { "" };
+        println!("{indent}{} {:?}{waiting_note}", queue_kind(place), place.name);
     }
     for key in &session.keys {
-        println!("{:12}key {:?}", "", String::from_utf8_lossy(key));
+        println!("{indent}key {:?}", String::from_utf8_lossy(key));
     }
 }
 
-fn to_json(session: &SessionStatus) -> Value {
-    let queue_entry = |queue_entry: &SessionPlace| json!({ "kind": queue_kind(queue_entry), "name": queue_entry.name, "waiting": queue_entry.is_waiting });
+fn session_to_json(session: &SessionStatus) -> Value {
+    let places: Vec<_> = session.places.iter().map(place_to_json).collect();
+    let keys: Vec<_> = session.keys.iter().map(|key| String::from_utf8_lossy(key)).collect();
     json!({
         "id": session.id.value(),
         "owner": session.owner.as_ref().map(Principal::to_string),
@@ -122,11 +126,16 @@ fn to_json(session: &SessionStatus) -> Value {
         "remaining_ms": session.remaining.as_millis(),
         "ended": session.is_ended,
         "description": session.description.as_deref().map(String::from_utf8_lossy),
-        "locks": Vec::from_iter(session.places.iter().map(queue_entry)),
-        "keys": Vec::from_iter(session.keys.iter().map(|key| String::from_utf8_lossy(key))),
+        "locks": places,
+        "keys": keys,
     })
 }
 
-fn queue_kind(queue_entry: &SessionPlace) -> String {
-    format!("{:?}", queue_entry.queue).to_lowercase()
+fn place_to_json(place: &SessionPlace) -> Value {
+    json!({ "kind": queue_kind(place), "name": place.name, "waiting": place.is_waiting })
+}
+
+/// Returns a word such as `lock` or `election`.
+fn queue_kind(place: &SessionPlace) -> String {
+    format!("{:?}", place.queue).to_lowercase()
 }

@@ -10,8 +10,18 @@ use tokio::time::{Duration, Instant};
 /// Time within which further signals belong to the same request to stop.
 const DEBOUNCE_WINDOW: Duration = Duration::from_secs(1);
 
+/// Shells report the death by a signal as this exit code plus the number of the signal.
+const SIGNAL_EXIT_CODE_BASE: i32 = 128;
+
 /// Signals that this process handles.
-pub struct Signals(Vec<(SignalKind, Signal)>);
+pub struct Signals {
+    listeners: Vec<Listener>,
+}
+
+struct Listener {
+    kind: SignalKind,
+    stream: Signal,
+}
 
 impl Signals {
     /// Handles these signals from now on.
@@ -21,21 +31,22 @@ impl Signals {
     pub fn listen(kinds: &[SignalKind]) -> io::Result<Signals> {
         let always_handled = [SignalKind::interrupt(), SignalKind::terminate()];
         let ignored_mask = ignored_signals_mask();
-        let mut signals = Vec::new();
+        let mut listeners = Vec::new();
         for &kind in kinds {
-            let is_ignored = ignored_mask & (1 << (kind.as_raw_value() - 1)) != 0;
+            let signal_bit = 1 << (kind.as_raw_value() - 1);
+            let is_ignored = ignored_mask & signal_bit != 0;
             if always_handled.contains(&kind) || !is_ignored {
-                signals.push((kind, signal(kind)?));
+                listeners.push(Listener { kind, stream: signal(kind)? });
             }
         }
-        Ok(Signals(signals))
+        Ok(Signals { listeners })
     }
 
     /// Waits for the next signal.
     pub async fn next(&mut self) -> SignalKind {
         poll_fn(|context| {
-            for (kind, signal) in &mut self.0 {
-                if signal.poll_recv(context).is_ready() {
+            for Listener { kind, stream } in &mut self.listeners {
+                if stream.poll_recv(context).is_ready() {
                     return Poll::Ready(*kind);
                 }
             }
@@ -44,7 +55,10 @@ impl Signals {
         .await
     }
 
-    /// Waits for a second request to stop. A terminal that closes, or a supervisor, may send one request as several signals.
+    /// Waits for a second request to stop. Call this right after the first signal.
+    ///
+    /// A closing terminal or a supervisor may send one request as several signals. So SIGHUP never counts, and other
+    /// signals count only after [`DEBOUNCE_WINDOW`].
     pub async fn wait_for_second_request(&mut self) {
         let first_signal_at = Instant::now();
         loop {
@@ -61,22 +75,25 @@ pub fn handle_signals_as_pid_1() {
     if std::process::id() != 1 {
         return;
     }
-    // Without this thread, only SIGKILL ends the process.
+    // If the thread cannot be spawned, the command still works, but only SIGKILL can interrupt it.
     let _ = std::thread::Builder::new().name("rivven signals".to_owned()).spawn(exit_on_signal);
 }
 
 fn exit_on_signal() -> io::Result<!> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
-    let signal = runtime.block_on(async { Ok::<_, io::Error>(Signals::listen(&kinds)?.next().await) })?;
-    // As shells report it.
-    std::process::exit(128 + signal.as_raw_value());
+    let kind = runtime.block_on(async {
+        let mut signals = Signals::listen(&kinds)?;
+        io::Result::Ok(signals.next().await)
+    })?;
+    std::process::exit(SIGNAL_EXIT_CODE_BASE + kind.as_raw_value());
 }
 
-/// Returns the signals that this process ignores, as bits from signal 1 on. Works on Linux only: other systems need unsafe
-/// code for it.
+/// Returns the signals that this process ignores, as a mask in which bit `n - 1` stands for signal `n`.
+///
+/// The mask is empty on systems other than Linux, where reading it would need unsafe code.
 fn ignored_signals_mask() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default()
+    let Some(hex_mask) = status.lines().find_map(|line| line.strip_prefix("SigIgn:")) else { return 0 };
+    u64::from_str_radix(hex_mask.trim(), 16).unwrap_or(0)
 }

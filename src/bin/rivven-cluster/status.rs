@@ -20,8 +20,10 @@ use crate::waiting::with_wait_notice;
 
 /// Default of `--timeout`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Pause between two attempts.
+/// Pause between two requests for the status.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The leadership priority of a node for which none is set. It is not shown.
+const DEFAULT_PRIORITY: u8 = 0;
 
 /// Show the status of a running node.
 ///
@@ -52,13 +54,16 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
             sleep(RETRY_DELAY).await;
         }
     });
-    let status = with_wait_notice(&format!("{address} to answer"), poll_status).await;
+    let status_result = with_wait_notice(&format!("{address} to answer"), poll_status).await;
     // A node that is still starting reports its progress in its data directory, which explains more than the error.
-    let last_error = data_dir.and_then(|data_dir| StartReport::read(&data_dir)).unwrap_or(last_error);
-    let status = status
-        .map_err(|_| Failure(format!("tried {address} for {} s: {last_error}", wait_limit.as_secs_f64())))?;
+    let start_progress = data_dir.and_then(|data_dir| StartReport::read(&data_dir));
+    let Ok(status) = status_result else {
+        let reason = start_progress.unwrap_or(last_error);
+        return Err(Failure(format!("tried {address} for {} s: {reason}", wait_limit.as_secs_f64())));
+    };
+    let is_in_cluster = status.raft.is_some();
     let machine_status = match timeout(wait_limit, client.state_machine_status(&address)).await {
-        Ok(Ok(machine_status)) if status.raft.is_some() => machine_status,
+        Ok(Ok(machine_status)) if is_in_cluster => machine_status,
         _ => None,
     };
     let health_result = match timeout(wait_limit, client.health(&address)).await {
@@ -69,30 +74,8 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
     let readiness_result = readiness(&status, &health_result);
     // `None` if the request has failed, or if the node runs an earlier version.
     let health = health_result.ok().flatten();
-    let unreadable_state = health.as_ref().and_then(|health| health.unreadable_state);
-    let state_bytes_fetched = health.as_ref().and_then(|health| health.state_bytes_fetched);
-    let problems = health.as_ref().map(|health| &health.problems[..]).unwrap_or_default();
-    let state_near_limit = match &health {
-        Some(health) if health.is_state_near_limit => Some(health.state_bytes),
-        Some(_) | None => None,
-    };
     if options.json {
-        let machine_status = machine_status.as_ref();
-        let not_ready = readiness_result.as_ref().err().map(ToString::to_string);
-        print_json(&StatusJson {
-            status: &status,
-            machine: machine_status,
-            ready: readiness_result.is_ok(),
-            not_ready,
-            unreadable_state,
-            state_near_limit,
-            state_bytes_fetched,
-            database: health.as_ref().and_then(|health| health.database),
-            unfitness: health.as_ref().and_then(|health| health.unfitness),
-            priority: health.as_ref().map(|health| health.priority).filter(|priority| *priority > 0),
-            lineage: health.as_ref().and_then(|health| Some(health.lineage?.to_string())),
-            problems: problems.iter().map(ProblemJson::from).collect(),
-        })?;
+        print_json(&StatusJson::new(&status, machine_status.as_ref(), health.as_ref(), &readiness_result))?;
     } else {
         print_status(&status);
         if let Some(machine_status) = &machine_status {
@@ -106,7 +89,7 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns whether the node is ready. A node whose health is unknown is not.
+/// Checks whether the node is ready. It is not if the request for its health has failed.
 fn readiness(status: &Status, health: &Result<Option<Health>, String>) -> Result<(), NotReady> {
     match health {
         Ok(Some(health)) => health.ready.clone(),
@@ -127,14 +110,15 @@ fn print_health(readiness_result: &Result<(), NotReady>, health: Option<&Health>
         if let Some(usage) = health.database {
             print_database(usage);
         }
-        if health.priority > 0 {
+        if health.priority != DEFAULT_PRIORITY {
             println!("priority   {}", health.priority);
         }
         if let Some(unfitness) = health.unfitness {
             println!("           ATTENTION: this node is unfit to lead, because {unfitness}");
         }
         let Integrity { scrub_rate, passes, remaining_bytes, repaired_batches, .. } = health.integrity;
-        if scrub_rate > 0 {
+        let is_scrub_enabled = scrub_rate > 0;
+        if is_scrub_enabled {
             println!(
                 "scrub      {}, {remaining_bytes} bytes left in this one, {} repaired",
                 counted(passes, "pass"),
@@ -175,13 +159,13 @@ struct StatusJson<'a> {
     /// Reason why the node is not ready.
     #[serde(skip_serializing_if = "Option::is_none")]
     not_ready: Option<String>,
-    // Index at which the node cannot decode its own state.
+    /// Index at which the node cannot decode its own state.
     #[serde(skip_serializing_if = "Option::is_none")]
     unreadable_state: Option<LogIndex>,
     /// Size of the state in bytes, if it is near the limit for snapshots.
     #[serde(skip_serializing_if = "Option::is_none")]
     state_near_limit: Option<u64>,
-    /// Progress of the transfer of a state on disk.
+    /// Bytes received so far, while the node fetches a disk-backed state from another node.
     #[serde(skip_serializing_if = "Option::is_none")]
     state_bytes_fetched: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -189,15 +173,47 @@ struct StatusJson<'a> {
     /// Reason why the node is unfit to lead.
     #[serde(skip_serializing_if = "Option::is_none")]
     unfitness: Option<Unfitness>,
+    /// The leadership priority, unless it is the default.
     #[serde(skip_serializing_if = "Option::is_none")]
     priority: Option<u8>,
+    /// The cluster's ID and its generation, which a forced recovery or a restore changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     lineage: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     problems: Vec<ProblemJson>,
 }
 
+impl<'a> StatusJson<'a> {
+    fn new(
+        status: &'a Status,
+        machine_status: Option<&'a MachineStatus>,
+        health: Option<&Health>,
+        readiness_result: &Result<(), NotReady>,
+    ) -> StatusJson<'a> {
+        let state_near_limit = match health {
+            Some(health) if health.is_state_near_limit => Some(health.state_bytes),
+            Some(_) | None => None,
+        };
+        let problems = health.map(|health| &health.problems[..]).unwrap_or_default();
+        StatusJson {
+            status,
+            machine: machine_status,
+            ready: readiness_result.is_ok(),
+            not_ready: readiness_result.as_ref().err().map(ToString::to_string),
+            unreadable_state: health.and_then(|health| health.unreadable_state),
+            state_near_limit,
+            state_bytes_fetched: health.and_then(|health| health.state_bytes_fetched),
+            database: health.and_then(|health| health.database),
+            unfitness: health.and_then(|health| health.unfitness),
+            priority: health.map(|health| health.priority).filter(|priority| *priority != DEFAULT_PRIORITY),
+            lineage: health.and_then(|health| health.lineage).map(|lineage| lineage.to_string()),
+            problems: problems.iter().map(ProblemJson::from).collect(),
+        }
+    }
+}
+
 fn print_state_machine(machine_status: &MachineStatus) {
+    // `rules` has the name of the state machine, and the versions that the node's binary supports.
     let versions = machine_status.rules.versions();
     let supported_versions = if versions.start() == versions.end() {
         format!("version {}", versions.end())
@@ -205,6 +221,7 @@ fn print_state_machine(machine_status: &MachineStatus) {
         format!("versions {} to {}", versions.start(), versions.end())
     };
     if let Some(name) = machine_status.rules.name() {
+        // The first version is active until the log records another one.
         let first_version = 1;
         let active_version = machine_status.in_force.as_ref().map_or(first_version, |active| active.version);
         println!(
@@ -212,8 +229,7 @@ fn print_state_machine(machine_status: &MachineStatus) {
         );
     }
     if !machine_status.waits_for.is_empty() {
-        let nodes: Vec<String> = machine_status.waits_for.iter().map(ToString::to_string).collect();
-        println!("           the next version waits for node {}", nodes.join(", "));
+        println!("           the next version waits for node {}", join_ids(&machine_status.waits_for));
     }
     println!("snapshot   {}", machine_status.snapshot);
     for conflict in &machine_status.address_conflicts {
@@ -224,33 +240,31 @@ fn print_state_machine(machine_status: &MachineStatus) {
     }
 }
 
-/// Formats the initial members of a cluster as `1, 2, 3`.
-fn format_initial_members(voters: &VoterSet) -> String {
-    let ids: Vec<String> = voters.voters().iter().map(ToString::to_string).collect();
+/// Formats node IDs as `1, 2, 3`.
+fn join_ids(nodes: &[NodeId]) -> String {
+    let ids: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     ids.join(", ")
 }
 
 /// Says whether a node belongs to a cluster, or what it waits for.
 pub fn describe_formation(formation: &FormationState) -> String {
+    let join_voters = |voters: &VoterSet| join_ids(voters.voters());
     match formation {
         FormationState::Fresh => "not formed: waiting for all peers".to_owned(),
-        FormationState::Pledged(voters) => {
-            format!(
-                "not formed: waiting for the initial members ({}) to agree",
-                format_initial_members(voters)
-            )
+        FormationState::Pledged(initial_voters) => {
+            format!("not formed: waiting for the initial members ({}) to agree", join_voters(initial_voters))
         }
-        FormationState::Formed(voters) => {
-            format!("formed (initial members: {})", format_initial_members(voters))
+        FormationState::Formed(initial_voters) => {
+            format!("formed (initial members: {})", join_voters(initial_voters))
         }
-        FormationState::Joined { cluster, .. } => {
-            format!("formed (initial members: {}); this node joined later", format_initial_members(cluster))
+        FormationState::Joined { cluster: initial_voters, .. } => {
+            format!("formed (initial members: {}); this node joined later", join_voters(initial_voters))
         }
-        FormationState::Joining { cluster, repairs: false, .. } => {
-            format!("joining: waiting to be admitted (initial members: {})", format_initial_members(cluster))
+        FormationState::Joining { cluster: initial_voters, repairs: false, .. } => {
+            format!("joining: waiting to be admitted (initial members: {})", join_voters(initial_voters))
         }
-        FormationState::Joining { cluster, repairs: true, .. } => {
-            format!("disk damaged: waiting to rejoin (initial members: {})", format_initial_members(cluster))
+        FormationState::Joining { cluster: initial_voters, repairs: true, .. } => {
+            format!("disk damaged: waiting to rejoin (initial members: {})", join_voters(initial_voters))
         }
         FormationState::Damaged => "disk damaged: waiting for a member of its cluster".to_owned(),
         FormationState::Removed => "removed: the id of this node must not be used again".to_owned(),
@@ -261,6 +275,7 @@ fn print_status(status: &Status) {
     println!("node {} at {}, boot ID {}", status.node, status.address, status.boot);
     println!("cluster    {}", describe_formation(&status.formation));
     if let Some(refusal) = &status.refusal {
+        // A conflict with a peer blocks only a node that belongs to no cluster yet.
         let label = if status.raft.is_some() { "ATTENTION" } else { "CANNOT GO ON" };
         println!("           {label}: {refusal}");
     }
@@ -270,13 +285,9 @@ fn print_status(status: &Status) {
         println!("role       {}", raft.role);
         println!("term       {}", raft.term);
         println!("leader     {leader}");
-        let format_ids = |nodes: &[NodeId]| {
-            let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-            nodes.join(", ")
-        };
-        println!("voters     {}", format_ids(&raft.voters));
+        println!("voters     {}", join_ids(&raft.voters));
         if !raft.learners.is_empty() {
-            println!("learners   {}", format_ids(&raft.learners));
+            println!("learners   {}", join_ids(&raft.learners));
         }
         println!("commit     {}", indexes.commit);
         println!("applied    {}", indexes.applied);
@@ -294,8 +305,11 @@ fn print_status(status: &Status) {
     if let Some(gossip) = &status.gossip {
         println!("gossip     {}; health score {} of 7 (0 is healthy)", gossip.lifecycle, gossip.health);
         for member in &gossip.members {
-            let GossipMember { node, address, state, epoch, since } = member;
-            println!("member     node {node} at {address}: {state} for {} s, epoch {epoch}", since.as_secs());
+            let GossipMember { node, address, state, epoch, since: time_in_state } = member;
+            println!(
+                "member     node {node} at {address}: {state} for {} s, epoch {epoch}",
+                time_in_state.as_secs()
+            );
         }
         if gossip.members.len() < gossip.total {
             println!("           and {} more", gossip.total - gossip.members.len());

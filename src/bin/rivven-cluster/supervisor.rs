@@ -6,16 +6,19 @@ use std::sync::mpsc::{Sender, channel};
 
 use sd_notify::NotifyState;
 
-/// Connection to the process that has started this one.
-pub struct Supervisor(Option<Sender<NotifyState<'static>>>);
+/// Sends notifications to systemd.
+pub struct Supervisor {
+    /// The channel to the sending thread. `None` without systemd, or if the thread could not be spawned.
+    state_sender: Option<Sender<NotifyState<'static>>>,
+}
 
 impl Supervisor {
-    /// Connects, if the process was started by systemd as a service of type `notify`.
+    /// Starts the sending thread, if the process was started by systemd as a service of type `notify`.
     pub fn connect() -> Supervisor {
         if std::env::var_os("NOTIFY_SOCKET").is_none() {
-            return Supervisor(None);
+            return Supervisor { state_sender: None };
         }
-        let (sender, state_receiver) = channel();
+        let (state_sender, state_receiver) = channel();
         let forward_to_systemd = move || {
             for state in state_receiver {
                 if let Err(error) = sd_notify::notify(&[state]) {
@@ -25,26 +28,26 @@ impl Supervisor {
         };
         let spawn_result =
             std::thread::Builder::new().name("rivven systemd".to_owned()).spawn(forward_to_systemd);
-        Supervisor(spawn_result.is_ok().then_some(sender))
+        Supervisor { state_sender: spawn_result.is_ok().then_some(state_sender) }
     }
 
     fn notify(&self, state: NotifyState<'static>) {
-        if let Some(sender) = &self.0 {
-            let _ = sender.send(state);
+        if let Some(state_sender) = &self.state_sender {
+            let _ = state_sender.send(state);
         }
     }
 
-    /// Reports that the node runs.
+    /// Reports that the node has started.
     pub fn notify_ready(&self) {
         self.notify(NotifyState::Ready);
     }
 
-    /// Reports that the node stops.
+    /// Reports that the node is shutting down.
     pub fn notify_stopping(&self) {
         self.notify(NotifyState::Stopping);
     }
 
-    /// Reports that the thread of the node works, as often as `WatchdogSec=` requires. Never returns.
+    /// Sends a keep-alive twice per `WatchdogSec=`, so that systemd notices if the node's thread hangs. Never returns.
     pub async fn feed_watchdog(&self) {
         let Some(watchdog_timeout) = sd_notify::watchdog_enabled() else {
             return std::future::pending().await;

@@ -1,4 +1,4 @@
-//! Selects the one node that `status`, `snapshot` and `record` address. This needs no quorum.
+//! Selects the node to which the commands `status`, `snapshot` and `record` send their request. This needs no quorum.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub struct TargetOptions {
     #[command(flatten)]
     pub connection: ConnectionOptions,
     /// Node to ask, by ID or as host:port [default: the node of the configuration file].
-    #[arg(long, value_name = "ID|ADDRESS", value_parser = parse)]
+    #[arg(long, value_name = "ID|ADDRESS", value_parser = parse_node_selector)]
     node: Option<NodeSelector>,
 }
 
@@ -26,18 +26,18 @@ enum NodeSelector {
     Address(PeerName),
 }
 
-fn parse(text: &str) -> Result<NodeSelector, String> {
+fn parse_node_selector(text: &str) -> Result<NodeSelector, String> {
     if let Ok(number) = text.parse() {
-        return to_node_id(number).map(NodeSelector::Id).map_err(|failure| failure.0);
+        return to_node_id(number).map(NodeSelector::Id).map_err(|Failure(message)| message);
     }
     text.parse().map(NodeSelector::Address).map_err(|error| format!("{error}; or the ID of a node"))
 }
 
-/// A node, and a client that can ask it.
+/// The selected node, and a client for requests to it.
 pub struct Target {
     pub client: Client,
     pub address: PeerName,
-    /// The node's data directory, if the configuration file is its own.
+    /// The node's data directory, if the local configuration file belongs to that node.
     pub data_dir: Option<PathBuf>,
 }
 
@@ -46,7 +46,7 @@ impl TargetOptions {
     pub async fn open(&self, timeout: Duration) -> Result<Target, Failure> {
         let cluster_config = self.connection.read_cluster_config()?;
         let client = cluster_config.open_client(&cluster_config.credentials, timeout)?;
-        let address = self.address(&cluster_config, &client).await?;
+        let address = self.resolve_address(&cluster_config, &client).await?;
         let data_dir = match cluster_config.node_file {
             Some(node_file) if node_file.runnable.advertise_address == address => {
                 Some(node_file.runnable.data_dir)
@@ -56,7 +56,12 @@ impl TargetOptions {
         Ok(Target { client, address, data_dir })
     }
 
-    async fn address(&self, cluster_config: &ClusterConfig, client: &Client) -> Result<PeerName, Failure> {
+    async fn resolve_address(
+        &self,
+        cluster_config: &ClusterConfig,
+        client: &Client,
+    ) -> Result<PeerName, Failure> {
+        // `node_file` is `None` if the configuration file is that of a client.
         match (&self.node, &cluster_config.node_file) {
             (Some(NodeSelector::Address(address)), _) => Ok(address.clone()),
             (Some(NodeSelector::Id(node)), Some(node_file)) if *node == node_file.settings.node_id => {
@@ -78,15 +83,18 @@ impl TargetOptions {
 /// Asks any member for the address of a node.
 async fn look_up_address(client: &Client, node: NodeId) -> Result<PeerName, Failure> {
     let awaited = format!("a member that knows the address of node {node}");
-    let members = with_wait_notice(&awaited, client.members_of_any_node()).await;
-    let members =
-        members.map_err(|error| Failure(format!("cannot find the address of node {node}: {error}")))?;
-    let member = members.members.iter().find(|member| member.node == node);
-    member.and_then(|member| member.address.clone()).ok_or_else(|| {
-        let member_ids: Vec<NodeId> = members.members.iter().map(|member| member.node).collect();
-        Failure(format!(
-            "the address of node {node} is unknown, and the members are {}: pass its address as --node",
-            format_ids(&member_ids)
-        ))
-    })
+    let members = with_wait_notice(&awaited, client.members_of_any_node())
+        .await
+        .map_err(|error| Failure(format!("cannot find the address of node {node}: {error}")))?
+        .members;
+    if let Some(member) = members.iter().find(|member| member.node == node)
+        && let Some(address) = &member.address
+    {
+        return Ok(address.clone());
+    }
+    let member_ids: Vec<NodeId> = members.iter().map(|member| member.node).collect();
+    Err(Failure(format!(
+        "the address of node {node} is unknown, and the members are {}: pass its address as --node",
+        format_ids(&member_ids)
+    )))
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rivven_cluster::quic::{Authority, Client, TokenStatus};
+use rivven_cluster::quic::{Authority, Client, JoinToken, TokenStatus};
 use tokio::time::sleep;
 
 use crate::connection::{ConnectionOptions, format_ids};
@@ -12,6 +12,7 @@ use crate::values;
 
 /// Maximum lifetime of a token, in seconds.
 const TTL_SECONDS_MAX: u64 = 366 * 24 * 3600;
+/// Interval at which `sign --follow` looks for waiting nodes.
 const SIGNING_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Create, list and revoke join tokens.
@@ -65,7 +66,8 @@ enum Action {
     },
 }
 
-pub async fn token(Options { action }: &Options) -> Result<(), Failure> {
+pub async fn token(options: &Options) -> Result<(), Failure> {
+    let action = &options.action;
     let (Action::Create { connection, .. }
     | Action::List { connection, .. }
     | Action::Revoke { connection, .. }
@@ -75,51 +77,56 @@ pub async fn token(Options { action }: &Options) -> Result<(), Failure> {
         Action::Create { uses, ttl, .. } => {
             println!("{}", client.create_token(*uses, Duration::from_secs(*ttl)).await?)
         }
-        Action::List { json: true, .. } => print_json(&client.tokens().await?)?,
-        Action::List { json: false, .. } => {
-            let tokens = client.tokens().await?;
-            println!("id        seconds left  uses left  nodes");
-            for TokenStatus { id, seconds_left, uses_left, admitted: admitted_nodes, .. } in tokens {
-                println!("{id}  {seconds_left:>12}  {uses_left:>9}  {}", format_ids(&admitted_nodes));
-            }
-        }
-        Action::Revoke { id, .. } => {
-            client.revoke_token(id).await?;
-            // The user may have given the whole token instead of its ID.
-            let id =
-                id.parse().map_or_else(|_| id.clone(), |token: rivven_cluster::quic::JoinToken| token.id());
-            println!("revoked token {id}");
-            let admitted_nodes = client
-                .tokens()
-                .await?
-                .into_iter()
-                .filter(|token| token.id == id)
-                .flat_map(|token| token.admitted);
-            let admitted_nodes: Vec<_> = admitted_nodes.collect();
-            for join in
-                client.pending_joins().await?.iter().filter(|join| admitted_nodes.contains(&join.node))
-            {
-                eprintln!("{join}; to keep it out, run `member cancel {}`", join.node);
-            }
-        }
+        Action::List { json, .. } => list(&client, *json).await?,
+        Action::Revoke { id, .. } => revoke(&client, id).await?,
         Action::Sign { authority, follow, .. } => sign(&client, authority, *follow).await?,
-    }
-    if matches!(action, Action::List { .. }) {
-        // A node of an earlier release cannot tell.
-        for id in client.stale_tokens().await.unwrap_or_default() {
-            eprintln!(
-                "note: token {id} is for a CA that is no longer trusted, so no node can join with it; create another one"
-            );
-        }
     }
     client.close();
     Ok(())
 }
 
+async fn list(client: &Client, as_json: bool) -> Result<(), Failure> {
+    let tokens = client.tokens().await?;
+    if as_json {
+        print_json(&tokens)?;
+    } else {
+        println!("id        seconds left  uses left  nodes");
+        for TokenStatus { id, seconds_left, uses_left, admitted: admitted_nodes, .. } in tokens {
+            println!("{id}  {seconds_left:>12}  {uses_left:>9}  {}", format_ids(&admitted_nodes));
+        }
+    }
+    // Errors are ignored, because nodes of earlier releases do not support this request.
+    for id in client.stale_tokens().await.unwrap_or_default() {
+        eprintln!(
+            "note: token {id} is for a CA that is no longer trusted, so no node can join with it; create another one"
+        );
+    }
+    Ok(())
+}
+
+/// Revokes a token, and warns of the nodes that it has admitted and that are still joining.
+async fn revoke(client: &Client, id_or_token: &str) -> Result<(), Failure> {
+    client.revoke_token(id_or_token).await?;
+    let id = match id_or_token.parse::<JoinToken>() {
+        Ok(token) => token.id(),
+        Err(_) => id_or_token.to_owned(),
+    };
+    println!("revoked token {id}");
+    let tokens = client.tokens().await?;
+    let admitted_nodes: Vec<_> =
+        tokens.into_iter().filter(|token| token.id == id).flat_map(|token| token.admitted).collect();
+    for pending_join in client.pending_joins().await? {
+        if admitted_nodes.contains(&pending_join.node) {
+            eprintln!("{pending_join}; to keep it out, run `member cancel {}`", pending_join.node);
+        }
+    }
+    Ok(())
+}
+
 async fn sign(client: &Client, authority_dir: &Path, is_following: bool) -> Result<(), Failure> {
-    // A wrong path ends the command. Later, the files may be in the middle of their replacement.
+    // Fails at once on a wrong path. With `--follow`, later errors are retried, because the CA may be in the middle of a rotation.
     Authority::read(authority_dir)?;
-    let mut last_reported_error = String::new();
+    let mut last_reported_error = None;
     loop {
         let attempt = async { client.sign_pending_joins(&Authority::read(authority_dir)?).await };
         match attempt.await {
@@ -127,14 +134,15 @@ async fn sign(client: &Client, authority_dir: &Path, is_following: bool) -> Resu
                 println!("no joining node is waiting for a certificate")
             }
             Ok(signed_nodes) => {
-                last_reported_error.clear();
+                last_reported_error = None;
                 for node in signed_nodes.iter() {
                     println!("signed the certificate of node {node}");
                 }
             }
             Err(error) if is_following => {
-                if last_reported_error != error.to_string() {
-                    last_reported_error = error.to_string();
+                let message = error.to_string();
+                if last_reported_error.as_ref() != Some(&message) {
+                    last_reported_error = Some(message);
                     eprintln!("cannot sign, retrying: {error}");
                 }
             }

@@ -7,40 +7,48 @@ use std::time::Duration;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use rivven_cluster::config::{QuantityError, parse_duration, parse_size};
 
-/// Longest duration, in seconds. It is as good as for ever, and overflows no deadline.
+/// Longer durations are clamped to two centuries, so that adding one to the current time cannot overflow.
 const DURATION_SECONDS_MAX: u64 = 200 * 365 * 86_400;
 
 /// Parses a duration. A number without a unit means seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    parse_duration(text)
-        .map(|time| time.min(Duration::from_secs(DURATION_SECONDS_MAX)))
-        .map_err(|error| error.to_string())
+    let parsed = parse_duration(text).map_err(|error| error.to_string())?;
+    Ok(parsed.min(Duration::from_secs(DURATION_SECONDS_MAX)))
 }
 
-/// Parses a time from `MIN` to `MAX` seconds.
+/// Parses a duration into a whole number of seconds in `MIN..=MAX`.
 pub fn seconds<T: TryFrom<u64>, const MIN: u64, const MAX: u64>(text: &str) -> Result<T, String> {
-    let time = duration(text)?;
-    if time.subsec_nanos() > 0 {
+    let parsed = duration(text)?;
+    if parsed.subsec_nanos() > 0 {
         return Err(QuantityError::Fraction("seconds").to_string());
     }
-    let seconds = time.as_secs();
-    match seconds.try_into() {
-        Ok(parsed) if (MIN..=MAX).contains(&seconds) => Ok(parsed),
+    let whole_seconds = parsed.as_secs();
+    match T::try_from(whole_seconds) {
+        Ok(converted) if (MIN..=MAX).contains(&whole_seconds) => Ok(converted),
         _ => Err(format!("{text} is not in {MIN}..={MAX} seconds")),
     }
 }
 
-/// Like [`seconds`], for a time that is usually long. Warns if days or months were probably meant.
+/// Like [`seconds`], for a duration that is usually long. Warns if days or months were probably meant.
 pub fn long_seconds<T: TryFrom<u64>, const MIN: u64, const MAX: u64>(text: &str) -> Result<T, String> {
+    const THREE_YEARS_IN_MONTHS: u32 = 36;
+    const DAYS_PER_MONTH: u32 = 30;
+    const HOUR_IN_SECONDS: u32 = 3600;
+    // A common lifetime for certificates, which `openssl` takes in days.
+    const TEN_YEARS_IN_DAYS: u32 = 3650;
+
     let parsed = seconds::<T, MIN, MAX>(text)?;
-    // Up to three years in months are suspicious, and so are bare numbers below an hour and ten years in days.
-    let months = text.trim().strip_suffix('m').and_then(|number| number.trim_end().parse::<u32>().ok());
-    if let Some(number @ 1..=36) = months {
+    if let Some(digits) = text.trim().strip_suffix('m')
+        && let Ok(number) = digits.trim_end().parse::<u32>()
+        && (1..=THREE_YEARS_IN_MONTHS).contains(&number)
+    {
         eprintln!(
             "note: `{number}m` means minutes, like `{number}min`; for months, write `{}d`",
-            number * 30
+            number * DAYS_PER_MONTH
         );
-    } else if let Ok(number @ (1..3600 | 3650)) = text.trim().parse::<u32>() {
+    } else if let Ok(number) = text.trim().parse::<u32>()
+        && ((1..HOUR_IN_SECONDS).contains(&number) || number == TEN_YEARS_IN_DAYS)
+    {
         eprintln!("note: `{number}` means seconds, like `{number}s`; for days, write `{number}d`");
     }
     Ok(parsed)
@@ -52,7 +60,7 @@ pub fn certificate_ttl(text: &str) -> Result<u64, String> {
     long_seconds::<u64, 1, CENTURY_SECONDS>(text)
 }
 
-/// Parses a size, as the file of a node does.
+/// Parses a size in bytes, with the same units as the configuration file.
 pub fn size(text: &str) -> Result<u64, String> {
     parse_size(text).map_err(|error| error.to_string())
 }
@@ -69,7 +77,7 @@ pub fn new_path() -> impl TypedValueParser<Value = PathBuf> {
     })
 }
 
-/// Warns about a prefix that looks like a pattern.
+/// Warns about a key prefix that looks like a glob pattern.
 pub fn warn_of_wildcards(prefix: &OsStr) {
     if prefix.as_encoded_bytes().contains(&b'*') {
         eprintln!(

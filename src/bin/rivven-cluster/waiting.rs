@@ -1,8 +1,8 @@
 //! Says on standard error what a command waits for, once it has waited for 1.5 s.
 //!
-//! Most commands wait only for a quorum. The client retries silently, and a slow answer looks like a long poll or a held
-//! lock. So [`watch_quorum`] sends a linearizable read beside the command, and reports if that gets no answer. A command
-//! that also waits for something else wraps that wait in [`with_wait_notice`].
+//! Most commands wait only for a quorum. The client retries silently, and a command cannot tell a missing quorum from a
+//! long poll or a held lock. So [`watch_quorum`] sends a linearizable read as a probe beside the command, and reports if the
+//! probe gets no answer. A command that also waits for something else wraps that wait in [`with_wait_notice`].
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +20,7 @@ pub const NOTICE_DELAY: Duration = Duration::from_millis(1500);
 /// Whether the wait for a quorum was reported, and has not ended.
 static LACKS_QUORUM: AtomicBool = AtomicBool::new(false);
 
-/// Runs `work`, and prints `waiting for {what}` if it takes long.
+/// Runs `work`, and prints `waiting for {awaited}` if it takes long.
 pub async fn with_wait_notice<T>(awaited: &str, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     tokio::select! {
@@ -31,50 +31,59 @@ pub async fn with_wait_notice<T>(awaited: &str, work: impl Future<Output = T>) -
     work.await
 }
 
-/// Reports in the background if no quorum answers a new client, which knows these addresses and has this timeout.
+/// Spawns a task that prints a notice if no quorum answers. `addresses` and `timeout` are those of `client`.
 pub fn watch_quorum(client: &Client, addresses: &[PeerName], timeout: Duration) {
+    // The probe never times out.
     let client = client.with_timeout(Duration::MAX);
-    let addresses = addresses.iter().map(PeerName::as_str).collect::<Vec<_>>().join(", ");
-    // The notice must come before the timeout. The probe begins after a third of that time.
+    let address_list = addresses.iter().map(PeerName::as_str).collect::<Vec<_>>().join(", ");
+    // The notice must come before the command times out.
     let notice_delay = NOTICE_DELAY.min(timeout / 4 * 3);
+    // The probe starts after a third of the delay, when most commands have already ended. It has the other two thirds to answer.
     let probe_delay = notice_delay / 3;
+    let probe_wait = probe_delay * 2;
     tokio::spawn(async move {
-        // Most commands have ended by then, and cost no further request.
         sleep_in_steps(probe_delay).await;
+        // This is a linearizable read that every certificate may make.
         let mut probe = pin!(client.own_grants());
-        let obstacle = async {
-            let mut notice = pin!(sleep_in_steps(probe_delay * 2));
+        // Completes after `probe_wait`, and says whether all members are unreachable, or only the quorum is missing.
+        let diagnosis = async {
+            let mut timer = pin!(sleep_in_steps(probe_wait));
             tokio::select! {
-                _ = client.members_of_any_node() => notice.await,
-                () = &mut notice => return format!("a member: none answers at {addresses}"),
+                _ = client.members_of_any_node() => {
+                    timer.await;
+                    "a leader with a quorum of the voters".to_owned()
+                }
+                () = &mut timer => format!("a member: none answers at {address_list}"),
             }
-            "a leader with a quorum of the voters".to_owned()
         };
-        // A refusal is an answer, too, and the command reports its own.
         tokio::select! {
             biased;
+            // An error counts as an answer, too. The command reports its own errors.
             _ = &mut probe => return,
-            obstacle = obstacle => eprintln!("waiting for {obstacle}"),
+            awaited = diagnosis => eprintln!("waiting for {awaited}"),
         }
         LACKS_QUORUM.store(true, Ordering::Relaxed);
+        // `Closed` is no answer from the cluster: the command has given up and closed the client.
         if probe.await != Err(ClientError::Closed) {
             LACKS_QUORUM.store(false, Ordering::Relaxed);
         }
     });
 }
 
-/// Adds the next step to the error of a command that has found no quorum.
+/// Appends the advice to run `health` to a failure, if no quorum has answered the probe.
 pub fn with_quorum_advice(failure: Failure) -> Failure {
     if !LACKS_QUORUM.load(Ordering::Relaxed) {
         return failure;
     }
+    let Failure(message) = failure;
     Failure(format!(
-        "{}\nNo quorum has answered; `rivven-cluster health` shows the state of each node.",
-        failure.0
+        "{message}\nNo quorum has answered; `rivven-cluster health` shows the state of each node."
     ))
 }
 
-/// Sleeps in steps, so that a prompt or a full pipe, which blocks the runtime, does not count as a wait for the cluster.
+/// Sleeps in several steps, so that time in which the runtime is blocked counts as one step at most.
+///
+/// A prompt or a full pipe blocks the runtime, and must not be mistaken for a wait for the cluster.
 async fn sleep_in_steps(duration: Duration) {
     const STEPS: u32 = 10;
     for _ in 0..STEPS {

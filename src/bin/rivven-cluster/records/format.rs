@@ -1,6 +1,7 @@
 //! The formats of a record as a line.
 
 use std::io::{self, Write as _};
+use std::ops::ControlFlow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -18,25 +19,28 @@ use crate::output::Failure;
 /// The time that is printed for a record that has none.
 const UNKNOWN_TIME: u64 = 0;
 
-/// A record in the lossless format, which is one line.
+/// A line of `consume --base64` or `salvage --topic`: a record as JSON, with its key and value in Base64.
 #[derive(Deserialize, Serialize)]
 pub(super) struct LosslessRecord {
     pub(super) partition: Option<u32>,
     #[serde(default)]
     pub(super) offset: u64,
-    /// Time of the record, in seconds since 1970.
+    /// Unix time of the record in seconds, or [`UNKNOWN_TIME`].
     #[serde(default)]
     time: u64,
     pub(super) key: Option<String>,
     pub(super) value: String,
-    /// The format and the number of records, if the value is an opaque batch.
+    /// Set if the value is a whole [`OpaqueBatch`] instead of the value of one record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) opaque: Option<Opaque>,
 }
 
+/// The header of an [`OpaqueBatch`], whose records are in an encoding that only the application knows.
 #[derive(Clone, Copy, Deserialize, Serialize)]
 pub(super) struct Opaque {
+    /// The application's ID for the encoding.
     pub(super) format: u8,
+    /// Number of records in the batch.
     pub(super) count: u32,
 }
 
@@ -47,7 +51,7 @@ impl LosslessRecord {
         LosslessRecord { partition: Some(partition), offset, time: unix_seconds, key, value, opaque: None }
     }
 
-    pub(super) fn record(&self) -> Result<Record, String> {
+    pub(super) fn decode(&self) -> Result<Record, String> {
         let decode_field = |name: &str, text: &str| {
             let decoded = STANDARD.decode(text).map(Bytes::from);
             decoded.map_err(|error| format!("its {name} is not Base64: {error}"))
@@ -60,12 +64,15 @@ impl LosslessRecord {
 /// How records are printed.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(super) enum OutputFormat {
+    /// Only the raw bytes of the value.
     Value,
+    /// A [`JsonRecord`].
     Json,
+    /// A [`LosslessRecord`].
     Lossless,
 }
 
-/// A record in the output of `consume --json`.
+/// A line of `consume --json`. Bytes of the key and value that are not UTF-8 are replaced.
 #[derive(Serialize)]
 struct JsonRecord {
     partition: u32,
@@ -75,27 +82,22 @@ struct JsonRecord {
     value: String,
 }
 
-/// Prints the batches of a log from an offset on, in the lossless format. Returns false once the reader has closed the pipe.
+/// Prints the records from `start_offset` on, in the lossless format. Breaks if the standard output accepts no more.
 pub(super) fn print_losslessly(
     partition: u32,
     batches: &[Batch],
     start_offset: Offset,
-) -> Result<bool, Failure> {
+) -> Result<ControlFlow<()>, Failure> {
     let mut lines = Vec::new();
     for batch in batches {
         if let Some(OpaqueBatch { format, count, bytes, .. }) = OpaqueBatch::decode(&batch.records)? {
             let unix_seconds =
                 if batch.time == WallSeconds::UNKNOWN { UNKNOWN_TIME } else { batch.time.unix() };
-            let line = LosslessRecord::encode(
-                partition,
-                batch.first.value(),
-                unix_seconds,
-                &Record { key: None, value: bytes },
-            );
-            serde_json::to_writer(
-                &mut lines,
-                &LosslessRecord { opaque: Some(Opaque { format, count }), ..line },
-            )?;
+            let batch_as_record = Record { key: None, value: bytes };
+            let mut line =
+                LosslessRecord::encode(partition, batch.first.value(), unix_seconds, &batch_as_record);
+            line.opaque = Some(Opaque { format, count });
+            serde_json::to_writer(&mut lines, &line)?;
             lines.push(b'\n');
         } else {
             for consumed in &Consumed::decode(core::slice::from_ref(batch), start_offset)? {
@@ -104,20 +106,21 @@ pub(super) fn print_losslessly(
         }
     }
     let mut stdout = io::stdout().lock();
-    Ok(output::record_write_result(stdout.write_all(&lines).and_then(|()| stdout.flush())))
+    let is_written = output::record_write_result(stdout.write_all(&lines).and_then(|()| stdout.flush()));
+    Ok(if is_written { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
 }
 
-/// Appends the line of a record.
+/// Formats a record, and appends it to `lines` with a newline.
 pub(super) fn append_line(
     lines: &mut Vec<u8>,
     partition: u32,
     consumed: &Consumed,
     format: OutputFormat,
 ) -> Result<(), Failure> {
-    let Consumed { offset, record, time } = consumed;
-    let offset = offset.value();
-    // A consumed record without a time has zero there.
-    let time = if *time == WallSeconds(0) { UNKNOWN_TIME } else { time.unix() };
+    let record = &consumed.record;
+    let offset = consumed.offset.value();
+    // Unlike a `Batch`, a `Consumed` marks an unknown time with zero.
+    let time = if consumed.time == WallSeconds(0) { UNKNOWN_TIME } else { consumed.time.unix() };
     let to_text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     match format {
         OutputFormat::Value => lines.extend_from_slice(&record.value),

@@ -15,7 +15,7 @@ use super::start::Start;
 use crate::connection::ConnectionOptions;
 use crate::output::{Failure, print_json};
 
-/// Time after which a partition is described without its end.
+/// Time to wait for the high watermark of a partition. After that, its end and its lag are shown as unknown.
 const END_OFFSET_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// List, describe, reset and delete consumer groups.
@@ -73,27 +73,27 @@ impl GroupSelector {
         GroupPositions::new(manager.clone(), &self.group, &self.topic)
     }
 
-    fn needed_partitions<'a>(
-        &'a self,
-        manager: &'a Arc<PartitionManager>,
-        only_partition: Option<u32>,
-    ) -> NeededPartitions<'a> {
-        NeededPartitions { manager, topic: &self.topic, only_partition }
-    }
-
     fn unknown_group_failure(&self) -> Failure {
         Failure(format!("there is no group {:?} for topic {:?}: see `group list`", self.group, self.topic))
     }
 }
 
-/// One partition in the description of a group. The end and the lag are unknown without a leader.
+/// The members and the progress of a group.
+pub(super) struct GroupDescription {
+    members: Vec<GroupMember>,
+    /// One row for each partition of the topic, in order. Empty if the group does not exist.
+    pub(super) rows: Vec<PartitionRow>,
+}
+
+/// The progress of a group in one partition.
 #[derive(Serialize)]
 pub(super) struct PartitionRow {
     pub(super) partition: u32,
     /// The committed offset, if there is one.
     position: Option<u64>,
-    /// The high watermark.
+    /// The high watermark. `None` if no leader has answered.
     end: Option<u64>,
+    /// Number of records from `position`, or from the start of the log if that is later, to `end`.
     pub(super) lag: Option<u64>,
     /// Name of the member to which the partition is assigned.
     owner: Option<String>,
@@ -109,13 +109,12 @@ pub async fn group(options: &GroupOptions) -> Result<(), Failure> {
     let (client, manager) = connection.open_partition_manager().await?;
     let manager = Arc::new(manager);
     let result = match &options.action {
-        Action::List { json, .. } => list(&GroupPositions::list(&client).await?, *json),
+        Action::List { json, .. } => print_groups(&GroupPositions::list(&client).await?, *json),
         Action::Describe { selector, json } => describe(&manager, selector, *json).await,
         Action::Reset { selector, to, partition } => {
-            selector
-                .needed_partitions(&manager, *partition)
-                .with_read_notice(reset(&manager, selector, *to, *partition))
-                .await
+            let needed_partitions =
+                NeededPartitions { manager: &manager, topic: &selector.topic, only_partition: *partition };
+            needed_partitions.with_read_notice(reset(&manager, selector, *to, *partition)).await
         }
         Action::Delete(selector) => delete(&selector.group_positions(&manager), selector).await,
     };
@@ -123,60 +122,65 @@ pub async fn group(options: &GroupOptions) -> Result<(), Failure> {
     result
 }
 
-fn list(groups: &[(String, String)], as_json: bool) -> Result<(), Failure> {
+/// Prints pairs of a group name and a topic name.
+fn print_groups(groups: &[(String, String)], as_json: bool) -> Result<(), Failure> {
     if as_json {
-        print_json(&Vec::from_iter(
-            groups.iter().map(|(group, topic)| json!({ "group": group, "topic": topic })),
-        ))?;
+        let objects: Vec<_> =
+            groups.iter().map(|(group, topic)| json!({ "group": group, "topic": topic })).collect();
+        print_json(&objects)?;
     } else {
         println!("{:<24} topic", "group");
-        for (group, topic) in groups.iter() {
+        for (group, topic) in groups {
+            // `escape_debug` ignores the column width, so it needs `to_string`.
             println!("{:<24} {}", group.escape_debug().to_string(), topic.escape_debug());
         }
     }
     Ok(())
 }
 
-/// Returns the members of a group and a row for each partition, or no rows if the group does not exist.
-pub(super) async fn fetch_members_and_rows(
+pub(super) async fn fetch_group_description(
     manager: &Arc<PartitionManager>,
     group: &str,
     topic: &str,
-) -> Result<(Vec<GroupMember>, Vec<PartitionRow>), Failure> {
+) -> Result<GroupDescription, Failure> {
     let group_positions = GroupPositions::new(manager.clone(), group, topic);
     let mut committed_positions = group_positions.committed().await?;
     let members = group_positions.members().await?;
     if committed_positions.is_empty() && members.is_empty() {
-        return Ok((members, Vec::new()));
+        return Ok(GroupDescription { members, rows: Vec::new() });
     }
     let mut row_tasks = JoinSet::new();
     for partition in 0..manager.partitions(topic)? {
         let owns_partition = |member: &&GroupMember| member.partitions.contains(&partition);
         let owner = members.iter().find(owns_partition).map(|member| member.name.clone());
-        let stored_position = committed_positions.remove(&partition).flatten();
+        // The entry of a partition is `None` if it has had an owner, but no commit.
+        let committed_position = committed_positions.remove(&partition).flatten();
         let mut consumer = Consumer::new(manager.clone(), topic, partition, StartAt::Earliest);
         row_tasks.spawn(async move {
-            let offsets = timeout(END_OFFSET_TIMEOUT, consumer.offsets()).await.ok().and_then(Result::ok);
-            // A position in an earlier topic of this name does not count.
-            let position = match stored_position {
-                Some(stored_position)
-                    if consumer.partition().is_none_or(|id| id == stored_position.partition()) =>
-                {
-                    Some(stored_position.offset())
-                }
-                Some(_) | None => None,
+            let offsets = match timeout(END_OFFSET_TIMEOUT, consumer.offsets()).await {
+                Ok(Ok(offsets)) => Some(offsets),
+                Ok(Err(_)) | Err(_) => None,
+            };
+            // A position in a deleted topic of the same name has another partition ID, and is ignored.
+            let committed_offset = if let Some(position) = committed_position
+                && consumer.partition().is_none_or(|current_id| current_id == position.partition())
+            {
+                Some(position.offset())
+            } else {
+                None
             };
             let end = offsets.as_ref().map(|offsets| offsets.high_watermark.value());
             let lag = offsets.map(|offsets| {
-                let next_offset = offsets.start.max(position.unwrap_or_default());
+                // Records before the start of the log are deleted, so they do not count as lag.
+                let next_offset = committed_offset.unwrap_or(offsets.start).max(offsets.start);
                 offsets.high_watermark.value().saturating_sub(next_offset.value())
             });
-            PartitionRow { partition, position: position.map(Offset::value), end, lag, owner }
+            PartitionRow { partition, position: committed_offset.map(Offset::value), end, lag, owner }
         });
     }
     let mut rows = row_tasks.join_all().await;
     rows.sort_by_key(|row| row.partition);
-    Ok((members, rows))
+    Ok(GroupDescription { members, rows })
 }
 
 async fn describe(
@@ -184,10 +188,9 @@ async fn describe(
     selector: &GroupSelector,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let (members, rows) = selector
-        .needed_partitions(manager, None)
-        .with_read_notice(fetch_members_and_rows(manager, &selector.group, &selector.topic))
-        .await?;
+    let fetch = fetch_group_description(manager, &selector.group, &selector.topic);
+    let needed_partitions = NeededPartitions { manager, topic: &selector.topic, only_partition: None };
+    let GroupDescription { members, rows } = needed_partitions.with_read_notice(fetch).await?;
     if rows.is_empty() {
         return Err(selector.unknown_group_failure());
     }
@@ -223,10 +226,11 @@ async fn reset(
         None => (0..partition_count).collect(),
     };
     for number in partition_numbers {
-        let position = new_start.position(manager, &selector.topic, number).await;
-        new_positions.push(
-            position.map_err(|error| Failure(format!("partition {number}: {error}; nothing was changed")))?,
-        );
+        let position = new_start
+            .position(manager, &selector.topic, number)
+            .await
+            .map_err(|error| Failure(format!("partition {number}: {error}; nothing was changed")))?;
+        new_positions.push(position);
     }
     group_positions.store(&new_positions).await?;
     for position in new_positions {

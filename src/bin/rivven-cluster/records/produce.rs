@@ -21,7 +21,7 @@ use crate::plural::{counted, counted_are};
 
 /// Maximum number of lines that are sent but not acknowledged.
 const LINES_IN_FLIGHT_MAX: usize = 10_000;
-/// Longest time for which a producer retries a batch that may have been written.
+/// Upper limit of [`ProducerSettings::timeout`], the time for which a batch that may have been written is retried.
 const PRODUCER_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// Acknowledgement after which a line counts as written.
@@ -70,23 +70,21 @@ fn parse_separator(text: &str) -> Result<String, String> {
         return Err("the separator must not be empty".to_owned());
     }
     let mut separator = String::new();
-    let mut characters = text.chars();
+    let mut characters = text.chars().peekable();
     while let Some(character) = characters.next() {
-        if character != '\\' {
-            separator.push(character);
-            continue;
-        }
-        let escaped = match characters.clone().next() {
-            Some('t') => Some('\t'),
-            Some('0') => Some('\0'),
-            Some('\\') => Some('\\'),
-            // Any other backslash stands for itself.
-            Some(_) | None => None,
+        let unescaped = match (character, characters.peek()) {
+            ('\\', Some('t')) => '\t',
+            ('\\', Some('0')) => '\0',
+            ('\\', Some('\\')) => '\\',
+            // Any other character, including a backslash, stands for itself.
+            _ => {
+                separator.push(character);
+                continue;
+            }
         };
-        if escaped.is_some() {
-            characters.next();
-        }
-        separator.push(escaped.unwrap_or(character));
+        separator.push(unescaped);
+        // Skips the second character of the escape sequence.
+        characters.next();
     }
     Ok(separator)
 }
@@ -99,10 +97,11 @@ impl ProduceOptions {
             AckLevel::All => Acks::All,
         };
         let base_settings = ProducerSettings { acks, ..ProducerSettings::default() };
+        // `patience` extends `timeout` for a record that has certainly not been written yet.
         match self.timeout_s.map(Duration::from_secs).or(self.connection.timeout) {
             Some(total_timeout) => {
                 let timeout = total_timeout.min(PRODUCER_TIMEOUT_MAX);
-                // `patience` is the additional time for a record that is certainly not written yet.
+
                 ProducerSettings { timeout, patience: total_timeout - timeout, ..base_settings }
             }
             None => ProducerSettings { patience: Duration::MAX, ..base_settings },
@@ -119,7 +118,7 @@ impl ProduceOptions {
         }
     }
 
-    /// Parses a line of the input, for a topic with this number of partitions.
+    /// Parses a line of the input. `partition_count` is that of the topic to write to.
     fn parse_line(&self, line: &[u8], partition_count: u32) -> Result<ParsedLine, String> {
         if !self.base64 {
             let record = split_key_and_value(line, self.key_separator.as_deref());
@@ -127,12 +126,13 @@ impl ProduceOptions {
         }
         let lossless_record: LosslessRecord = serde_json::from_slice(line)
             .map_err(|error| format!("not a line that `consume --base64` prints: {error}"))?;
+        // The record keeps its original partition only if this topic has a partition of that number.
         let original_partition = lossless_record.partition.filter(|number| *number < partition_count);
         let partition = self.partition.or(original_partition);
         if lossless_record.opaque.is_some() && partition.is_none() {
             return Err("the topic lacks the partition of this opaque batch: use `--partition`".to_owned());
         }
-        Ok(ParsedLine { partition, record: lossless_record.record()?, opaque: lossless_record.opaque })
+        Ok(ParsedLine { partition, record: lossless_record.decode()?, opaque: lossless_record.opaque })
     }
 }
 
@@ -145,64 +145,66 @@ struct ParsedLine {
     opaque: Option<Opaque>,
 }
 
+/// The result of sending a line.
+struct SendOutcome {
+    line_number: u64,
+    result: Result<Written, ProduceFailure>,
+}
+
 pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
     let (client, manager) = options.connection.open_partition_manager().await?;
     let manager = Arc::new(manager);
     if let Some(partition) = options.partition {
+        // Fails if the partition does not exist.
         manager.partition_for(&options.topic, RouteBy::Partition(partition))?;
     }
     let partition_count = manager.partitions(&options.topic)?;
     let producer = Arc::new(Producer::new(manager.clone(), &options.topic, options.producer_settings()));
     let needed_partitions = options.needed_partitions(&manager);
-    let mut lines = LineReader { input: BufReader::new(tokio::io::stdin()), line: Vec::new() };
-    let mut sends: JoinSet<(u64, Result<Written, ProduceFailure>)> = JoinSet::new();
+    let mut lines = LineReader { input: BufReader::new(tokio::io::stdin()), partial_line: Vec::new() };
+    let mut sends: JoinSet<SendOutcome> = JoinSet::new();
     let mut tally = Tally::default();
     let mut line_number = 0_u64;
-    // How the input has ended, or `None` while it has more lines.
-    let mut input_result = None;
-    // When to print a notice if no line completes until then. `None` once it is printed, until a line is sent with no other
-    // in flight.
-    let mut notice_at = None;
+    let mut has_input_ended = false;
+    let mut read_error = None;
     let mut has_seen_key = false;
+    // The sends have stalled if none completes for `NOTICE_DELAY`. That is reported once, until none is left in flight.
+    let mut last_progress_at = Instant::now();
+    let mut has_reported_stall = false;
     loop {
         tokio::select! {
             biased;
-            Some(joined) = sends.join_next() => {
-                let (line_number, result) = joined?;
-                tally.record(line_number, result.map_err(|failure| failure.to_string()));
-                if notice_at.is_some() {
-                    notice_at = Some(Instant::now() + NOTICE_DELAY);
-                }
+            Some(join_result) = sends.join_next() => {
+                let outcome = join_result?;
+                tally.add(outcome.line_number, outcome.result.map_err(|failure| failure.to_string()));
+                last_progress_at = Instant::now();
             }
-            line = lines.next(), if input_result.is_none() && sends.len() < LINES_IN_FLIGHT_MAX => {
-                let line = match line {
-                    Ok(Some(line)) => line,
-                    Ok(None) => {
-                        input_result = Some(Ok(()));
-                        continue;
-                    }
-                    Err(error) => {
-                        input_result = Some(Err(error));
-                        continue;
-                    }
+            read_result = lines.next(), if !has_input_ended && sends.len() < LINES_IN_FLIGHT_MAX => {
+                let Ok(Some(line)) = read_result else {
+                    has_input_ended = true;
+                    read_error = read_result.err();
+                    continue;
                 };
                 line_number += 1;
                 match options.parse_line(&line, partition_count) {
-                    Err(reason) => tally.record(line_number, Err(reason)),
+                    Err(reason) => tally.add(line_number, Err(reason)),
                     Ok(parsed_line) => {
                         if parsed_line.record.key.is_some() {
                             has_seen_key = true;
                         }
                         if sends.is_empty() {
-                            notice_at = Some(Instant::now() + NOTICE_DELAY);
+                            last_progress_at = Instant::now();
+                            has_reported_stall = false;
                         }
                         let producer = producer.clone();
-                        sends.spawn(async move { (line_number, send(&producer, parsed_line).await) });
+                        sends.spawn(async move {
+                            SendOutcome { line_number, result: send(&producer, parsed_line).await }
+                        });
                     }
                 }
             }
-            () = sleep_until(notice_at.unwrap_or_else(Instant::now)), if notice_at.is_some() && !sends.is_empty() => {
-                notice_at = None;
+            () = sleep_until(last_progress_at + NOTICE_DELAY), if !has_reported_stall && !sends.is_empty() => {
+                has_reported_stall = true;
                 eprintln!("waiting for {}", needed_partitions.describe_write_stall());
             }
             else => break,
@@ -213,7 +215,7 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
     }
     tally.print_summary();
     client.close();
-    if let Some(Err(error)) = input_result {
+    if let Some(error) = read_error {
         return Err(Failure(format!("cannot read the input after line {line_number}: {error}")));
     }
     tally.ensure_all_written(line_number)
@@ -226,6 +228,7 @@ async fn send(producer: &Producer, line: ParsedLine) -> Result<Written, ProduceF
             producer.send_batch(partition, OpaqueBatch::new(format, count, record.value)).await
         }
         (Some(partition), None) => producer.send_to(partition, record).await,
+        // `parse_line` rejects an opaque batch without a partition.
         (None, _) => producer.send(record).await,
     }
 }
@@ -258,7 +261,8 @@ impl Tally {
         }
     }
 
-    fn record(&mut self, line_number: u64, result: Result<Written, String>) {
+    /// Counts the result of a line, and prints it if it is a failure.
+    fn add(&mut self, line_number: u64, result: Result<Written, String>) {
         match result {
             Ok(written) => {
                 self.written_count += 1;
@@ -272,18 +276,18 @@ impl Tally {
     }
 }
 
-/// Reads lines of any bytes.
+/// Reads lines that need not be UTF-8.
 struct LineReader<R> {
     input: R,
     /// Bytes of the next line that were read so far. A cancelled read continues from here.
-    line: Vec<u8>,
+    partial_line: Vec<u8>,
 }
 
 impl<R: AsyncBufRead + Unpin> LineReader<R> {
     /// Returns the next line, without the newline at its end.
     async fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
-        self.input.read_until(b'\n', &mut self.line).await?;
-        let mut line = core::mem::take(&mut self.line);
+        self.input.read_until(b'\n', &mut self.partial_line).await?;
+        let mut line = core::mem::take(&mut self.partial_line);
         if line.is_empty() {
             return Ok(None);
         }
@@ -292,7 +296,7 @@ impl<R: AsyncBufRead + Unpin> LineReader<R> {
     }
 }
 
-/// Splits a line into key and value.
+/// Splits a line at the first separator. A line without one becomes a record without a key.
 fn split_key_and_value(line: &[u8], separator: Option<&str>) -> Record {
     if let Some(separator) = separator
         && let Some(key_end) = line.windows(separator.len()).position(|window| window == separator.as_bytes())
@@ -310,7 +314,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_line_is_its_bytes_without_the_newline() {
-        let mut lines = LineReader { input: &b"one\ncaf\xe9\nthree\r\n\nlast"[..], line: Vec::new() };
+        let mut lines = LineReader { input: &b"one\ncaf\xe9\nthree\r\n\nlast"[..], partial_line: Vec::new() };
         let mut all = Vec::new();
         while let Some(line) = lines.next().await.unwrap() {
             all.push(line);

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use rivven_cluster::driver::backup::write_file;
+use rivven_cluster::driver::backup;
 use rivven_cluster::driver::{Folder, ReadOnly, Salvage, Storage as _, SystemFolder};
-use rivven_cluster::id::PartitionId;
+use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::partition::log::{Log, Read};
 use rivven_cluster::partition::metadata::Metadata;
 
@@ -12,6 +12,9 @@ use super::format::print_losslessly;
 use crate::offline::DataDirOptions;
 use crate::output::Failure;
 use crate::plural::counted_are;
+
+/// The quarantine number of single damaged segments. Quarantines of a whole store are numbered from 1.
+const SINGLE_SEGMENT_QUARANTINE: u64 = 0;
 
 /// Approximate number of bytes of records per read.
 const BYTES_PER_READ: usize = 1024 * 1024;
@@ -41,15 +44,15 @@ pub struct SalvageOptions {
 type SalvagedStore = Salvage<ReadOnly<SystemFolder>>;
 
 pub fn salvage(options: &SalvageOptions) -> Result<(), Failure> {
-    let (path, owner) = options.data_dir.path_and_owner()?;
-    let folder = SystemFolder::look(&path)?;
-    let quarantine_number = |topic_name_of: &String| {
-        topic_name_of.strip_prefix("damaged.")?.split('.').next()?.parse::<u64>().ok()
-    };
-    let latest_quarantine = folder.list()?.iter().filter_map(quarantine_number).max();
+    let (data_dir, owner) = options.data_dir.path_and_owner()?;
+    // `look` opens the directory read-only.
+    let folder = SystemFolder::look(&data_dir)?;
+    let latest_quarantine = folder.list()?.iter().filter_map(|file_name| quarantine_number(file_name)).max();
     let file_prefix = match (options.damaged, latest_quarantine) {
         (Some(number), _) => format!("damaged.{number}."),
-        (None, Some(number)) if number > 0 && !options.present => format!("damaged.{number}."),
+        (None, Some(number)) if number != SINGLE_SEGMENT_QUARANTINE && !options.present => {
+            format!("damaged.{number}.")
+        }
         // The live files have no prefix.
         (None, _) => String::new(),
     };
@@ -58,8 +61,9 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), Failure> {
         eprintln!("showing topic IDs instead of names: {failure}");
         Metadata::default()
     });
-    let topic_name_of = |id: PartitionId| {
-        metadata.topic(id.topic).map_or_else(|| id.topic.to_string(), |topic| topic.spec.name.clone())
+    let topic_name_of = |id: PartitionId| match metadata.topic(id.topic) {
+        Some(topic) => topic.spec.name.clone(),
+        None => id.topic.to_string(),
     };
     let logs = store.logs();
     if let Some(topic) = &options.topic {
@@ -69,17 +73,18 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), Failure> {
                 "{file_prefix}log-* has no topic {topic:?}: omit --topic to list the topics"
             )));
         }
-        return topic_logs.try_for_each(|(id, log)| {
+        for (id, log) in topic_logs {
             eprintln!("{topic}/{}: {}", id.number, describe_log(log));
-            print_records(&mut store, id, log)
-        });
+            print_records(&mut store, id, log)?;
+        }
+        return Ok(());
     }
     println!("{file_prefix}log-*: lost writes: {}", store.lost_writes());
     for (id, log) in logs.iter() {
         println!("{}/{}: {}", topic_name_of(id), id.number, describe_log(log));
     }
     if let Some(backup_path) = &options.out {
-        let backup_summary = write_file(&mut store, &owner, backup_path)?;
+        let backup_summary = backup::write_file(&mut store, &owner, backup_path)?;
         println!(
             "saved the state up to index {}, and {} bytes of records",
             backup_summary.last, backup_summary.record_bytes
@@ -88,25 +93,35 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Returns the `NUMBER` of a file named `damaged.NUMBER.*`.
+fn quarantine_number(file_name: &str) -> Option<u64> {
+    file_name.strip_prefix("damaged.")?.split('.').next()?.parse().ok()
+}
+
 fn read_metadata(store: &mut SalvagedStore) -> Result<Metadata, Failure> {
     Ok(store.recover()?.metadata()?)
 }
 
 /// Says how many records of a log are left, and which ones are known to be missing.
 fn describe_log(log: &Log<()>) -> String {
-    let log_end = log.end().max(log.high_watermark());
+    let describe_gap =
+        |start: Offset, end: Offset| format!("; offsets {start} to {} are lost", end.value() - 1);
     let mut next_offset = log.start();
     let mut intact_count = 0;
     let mut gaps = String::new();
-    // An empty batch at the end reveals a gap before it.
-    for (batch_start, batch_end) in
-        log.batches().map(|batch| (batch.first, batch.end())).chain([(log_end, log_end)])
-    {
-        if next_offset < batch_start {
-            gaps += &format!("; offsets {next_offset} to {} are lost", batch_start.value() - 1);
+    for batch in log.batches() {
+        if next_offset < batch.first {
+            gaps += &describe_gap(next_offset, batch.first);
         }
-        intact_count += batch_end.value().saturating_sub(batch_start.max(next_offset).value());
-        next_offset = batch_end;
+        // The first batch may begin before the start of the log.
+        let first_counted_offset = batch.first.max(next_offset);
+        intact_count += batch.end().value().saturating_sub(first_counted_offset.value());
+        next_offset = batch.end();
+    }
+    // The high watermark is beyond the end if the last committed batches are lost.
+    let known_end = log.end().max(log.high_watermark());
+    if next_offset < known_end {
+        gaps += &describe_gap(next_offset, known_end);
     }
     format!("{} left{gaps}", counted_are(intact_count, "record"))
 }
@@ -117,7 +132,7 @@ fn print_records(store: &mut SalvagedStore, partition: PartitionId, log: &Log<()
         let batches =
             store.read(&Read { partition, from: next_offset, until: log.end(), bytes: BYTES_PER_READ })?;
         let Some(last_batch) = batches.last() else { return Ok(()) };
-        if !print_losslessly(partition.number, &batches, next_offset)? {
+        if print_losslessly(partition.number, &batches, next_offset)?.is_break() {
             return Ok(());
         }
         next_offset = last_batch.end();

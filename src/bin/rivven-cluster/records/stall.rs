@@ -1,13 +1,12 @@
 //! Says why a command waits for the partitions of a topic.
 
-use core::convert::Infallible;
 use std::collections::BTreeMap;
-use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rivven_cluster::client::{Consumer, PartitionManager, StartAt};
-use rivven_cluster::partition::metadata::Partition;
+use rivven_cluster::id::NodeId;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -16,27 +15,27 @@ pub const NOTICE_DELAY: Duration = Duration::from_millis(1250);
 /// Time after which a command that reads checks that the leaders answer. Most commands have ended by then.
 const PROBE_DELAY: Duration = Duration::from_millis(250);
 
-/// Runs `work`, and says once what it waits for if it is slow.
-pub async fn with_stall_notice<T>(work: impl Future<Output = T>, awaited: impl FnOnce() -> String) -> T {
-    let notice = async {
+/// Runs `work`. If it takes longer than [`NOTICE_DELAY`], prints once what it waits for.
+pub async fn with_stall_notice<T>(
+    work: impl Future<Output = T>,
+    describe_stall: impl FnOnce() -> String,
+) -> T {
+    let detect_stall = async {
         sleep(NOTICE_DELAY).await;
-        awaited()
+        describe_stall()
     };
-    run_with_notice(work, notice).await
+    run_with_notice(work, detect_stall).await
 }
 
-/// Runs `work`, and prints the notice if that completes first.
-async fn run_with_notice<T>(work: impl Future<Output = T>, notice: impl Future<Output = String>) -> T {
-    let report = async {
-        let awaited = notice.await;
-        eprintln!("waiting for {awaited}");
-        pending::<Infallible>().await
-    };
+/// Runs `work` to its end. If `detect_stall` completes first, prints its result as what the command waits for.
+async fn run_with_notice<T>(work: impl Future<Output = T>, detect_stall: impl Future<Output = String>) -> T {
+    let mut work = pin!(work);
     tokio::select! {
         biased;
-        result = work => result,
-        never = report => match never {},
+        result = &mut work => return result,
+        awaited = detect_stall => eprintln!("waiting for {awaited}"),
     }
+    work.await
 }
 
 /// The partitions that a command needs.
@@ -48,11 +47,18 @@ pub struct NeededPartitions<'a> {
     pub only_partition: Option<u32>,
 }
 
-/// A partition through which its leader can be probed. The one with the smallest ISR sorts first.
-#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
-struct ProbeCandidate {
-    in_sync_count: usize,
+/// What the metadata says about the availability of a partition.
+struct PartitionSummary {
     number: u32,
+    leader: Option<NodeId>,
+    in_sync_count: usize,
+    min_in_sync: usize,
+}
+
+/// A request to a leader for the offsets of one partition, which shows whether the leader answers.
+struct Probe {
+    leader: NodeId,
+    partition_number: u32,
 }
 
 impl NeededPartitions<'_> {
@@ -66,27 +72,30 @@ impl NeededPartitions<'_> {
         })
     }
 
-    /// Runs `read`, and says once if a partition cannot be read.
+    /// Runs `read`, and prints a notice once if a partition cannot be read.
     ///
-    /// The duration of a read shows nothing, because it also waits for new records and for the reader of the output.
+    /// A slow read is no sign of a stall, because it also waits for new records and for the reader of the output. So this
+    /// probes the leaders once, and then watches the metadata.
     pub async fn with_read_notice<T>(&self, read: impl Future<Output = T>) -> T {
-        let notice = async {
+        let detect_stall = async {
             sleep(PROBE_DELAY).await;
-            let mut silent_leader_notice = self.describe_silent_leader().await;
+            let unresponsive_leader = self.describe_unresponsive_leader().await;
+            if let Some(awaited) = self.describe_missing_leader().or(unresponsive_leader) {
+                return awaited;
+            }
             loop {
-                match self.describe_missing_leader().or(silent_leader_notice.take()) {
-                    Some(awaited) => return awaited,
-                    None => sleep(NOTICE_DELAY).await,
+                sleep(NOTICE_DELAY).await;
+                if let Some(awaited) = self.describe_missing_leader() {
+                    return awaited;
                 }
             }
         };
-        run_with_notice(read, notice).await
+        run_with_notice(read, detect_stall).await
     }
 
     fn describe_missing_leader(&self) -> Option<String> {
         let topic = self.topic;
-        let number =
-            self.find_map_needed(|number, partition, _| partition.leader.is_none().then_some(number))?;
+        let number = self.summaries().into_iter().find(|partition| partition.leader.is_none())?.number;
         Some(format!(
             "partition {number} of topic {topic}, which has no leader; see `topic describe {topic}`"
         ))
@@ -94,61 +103,62 @@ impl NeededPartitions<'_> {
 
     fn describe_missing_replicas(&self) -> Option<String> {
         let topic = self.topic;
-        self.find_map_needed(|number, partition, min_in_sync| {
-            let in_sync_count = partition.in_sync.len();
-            (in_sync_count < min_in_sync).then(|| {
-                format!(
-                    "{min_in_sync} in-sync replicas of partition {number} of topic {topic}, which has {in_sync_count}; see `topic describe {topic}`"
-                )
-            })
-        })
+        let PartitionSummary { number, in_sync_count, min_in_sync, .. } =
+            self.summaries().into_iter().find(|partition| partition.in_sync_count < partition.min_in_sync)?;
+        Some(format!(
+            "{min_in_sync} in-sync replicas of partition {number} of topic {topic}, which has {in_sync_count}; see `topic describe {topic}`"
+        ))
     }
 
-    /// Asks each leader for the offsets of its partition with the smallest ISR, and names one that does not tell them.
-    async fn describe_silent_leader(&self) -> Option<String> {
-        // For each leader, the partition with the smallest ISR.
-        let mut candidates_by_leader = BTreeMap::new();
-        self.manager.with_metadata(|metadata| {
-            let Some((_, topic)) = metadata.topic_named(self.topic) else { return };
-            for (number, partition) in (0..).zip(&topic.partitions) {
-                if self.includes(number)
-                    && let Some(leader) = partition.leader
-                {
-                    let candidate = ProbeCandidate { in_sync_count: partition.in_sync.len(), number };
-                    let best_candidate = candidates_by_leader.entry(leader).or_insert(candidate);
-                    *best_candidate = candidate.min(*best_candidate);
-                }
+    /// Probes each leader, and describes one that does not answer in time.
+    async fn describe_unresponsive_leader(&self) -> Option<String> {
+        // Each leader is asked about its partition with the smallest ISR, which is the most likely to be unavailable.
+        let mut partitions = self.summaries();
+        partitions.sort_by_key(|partition| partition.in_sync_count);
+        let mut partition_by_leader = BTreeMap::new();
+        for partition in partitions {
+            if let Some(leader) = partition.leader {
+                partition_by_leader.entry(leader).or_insert(partition.number);
             }
-        });
-        let mut probes = JoinSet::new();
-        for (leader, ProbeCandidate { number, .. }) in candidates_by_leader {
-            let mut consumer = Consumer::new(self.manager.clone(), self.topic, number, StartAt::Earliest);
-            probes.spawn(async move {
-                let is_silent = timeout(NOTICE_DELAY, consumer.offsets()).await.is_err();
-                is_silent.then_some((number, leader))
+        }
+        let mut probe_tasks = JoinSet::new();
+        for (leader, partition_number) in partition_by_leader {
+            let mut consumer =
+                Consumer::new(self.manager.clone(), self.topic, partition_number, StartAt::Earliest);
+            probe_tasks.spawn(async move {
+                let has_timed_out = timeout(NOTICE_DELAY, consumer.offsets()).await.is_err();
+                has_timed_out.then_some(Probe { leader, partition_number })
             });
         }
-        let (number, leader) = probes.join_all().await.into_iter().flatten().min()?;
-        // A new leader does not know the high watermark until enough replicas are in sync.
-        let awaited = NeededPartitions { only_partition: Some(number), ..*self }.describe_missing_replicas();
-        Some(awaited.unwrap_or_else(|| {
-            format!("an answer from node {leader}, which leads partition {number} of topic {}", self.topic)
+        let unanswered_probes = probe_tasks.join_all().await.into_iter().flatten();
+        let Probe { leader, partition_number } =
+            unanswered_probes.min_by_key(|probe| probe.partition_number)?;
+        // A new leader cannot answer until enough replicas are in sync, because it does not know the high watermark.
+        let stalled_partition = NeededPartitions { only_partition: Some(partition_number), ..*self };
+        Some(stalled_partition.describe_missing_replicas().unwrap_or_else(|| {
+            format!(
+                "an answer from node {leader}, which leads partition {partition_number} of topic {}",
+                self.topic
+            )
         }))
     }
 
-    fn includes(&self, number: u32) -> bool {
-        self.only_partition.is_none_or(|only_partition| only_partition == number)
-    }
-
-    /// Returns the first result of `visit`, which gets each partition with its number and its minimum ISR size.
-    fn find_map_needed<T>(&self, mut visit: impl FnMut(u32, &Partition, usize) -> Option<T>) -> Option<T> {
+    /// Returns the needed partitions in the order of their numbers, or none if the topic does not exist.
+    fn summaries(&self) -> Vec<PartitionSummary> {
         self.manager.with_metadata(|metadata| {
-            let (_, topic) = metadata.topic_named(self.topic)?;
-            let mut needed_partitions =
-                (0..).zip(&topic.partitions).filter(|(number, _)| self.includes(*number));
-            needed_partitions.find_map(|(number, partition)| {
-                visit(number, partition, partition.min_in_sync(topic.spec.min_in_sync))
-            })
+            let Some((_, topic)) = metadata.topic_named(self.topic) else { return Vec::new() };
+            let mut summaries = Vec::new();
+            for (number, partition) in (0..).zip(&topic.partitions) {
+                if self.only_partition.is_none_or(|only_partition| only_partition == number) {
+                    summaries.push(PartitionSummary {
+                        number,
+                        leader: partition.leader,
+                        in_sync_count: partition.in_sync.len(),
+                        min_in_sync: partition.min_in_sync(topic.spec.min_in_sync),
+                    });
+                }
+            }
+            summaries
         })
     }
 }

@@ -10,9 +10,10 @@ use rivven_cluster::id::Offset;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// A position as the user names it, for all partitions.
+/// A position as given on the command line. It resolves to an offset in each partition.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Start {
+    /// At the start of the log, at its end, or at an offset.
     At(StartAt),
     /// At the first record since this time.
     Time(SystemTime),
@@ -33,9 +34,10 @@ impl Start {
         if let Ok(time) = OffsetDateTime::parse(text, &Rfc3339) {
             return Ok(Start::Time(time.into()));
         }
-        // Without its unit, an age is a mistyped offset.
+        // A number without a unit, such as `1.5`, is more likely a mistyped offset than an age in seconds.
+        let has_unit = text.ends_with(char::is_alphabetic);
         match crate::values::duration(text) {
-            Ok(age) if text.ends_with(char::is_alphabetic) => Ok(Start::from_age(age)),
+            Ok(age) if has_unit => Ok(Start::from_age(age)),
             Ok(_) | Err(_) => Err(format!(
                 "{text:?} is not a position: use `earliest`, `latest`, an offset, a time such as `2026-05-01T12:00:00Z`, or an age such as `15min`"
             )),
@@ -46,21 +48,21 @@ impl Start {
         Start::Time(SystemTime::now().checked_sub(age).unwrap_or(SystemTime::UNIX_EPOCH))
     }
 
-    /// Finds the position in a partition, in the form that can be stored.
+    /// Resolves this start to a position in one partition, which a group or a position file can store.
     pub(super) async fn position(
         self,
         manager: &Arc<PartitionManager>,
         topic: &str,
         partition_number: u32,
     ) -> Result<RecordPosition, ConsumeFailure> {
-        let start_at = self
-            .resolve(&mut Consumer::new(manager.clone(), topic, partition_number, StartAt::Earliest))
-            .await?;
-        // Finding a position involves no group, so the name of the group is empty.
-        GroupPositions::new(manager.clone(), "", topic).find(partition_number, start_at).await
+        let mut consumer = Consumer::new(manager.clone(), topic, partition_number, StartAt::Earliest);
+        let start_at = self.resolve(&mut consumer).await?;
+        // `find` only reads the partition, so it needs no group.
+        let unused_group_name = "";
+        GroupPositions::new(manager.clone(), unused_group_name, topic).find(partition_number, start_at).await
     }
 
-    /// Finds the position in the partition of a consumer, which does not move.
+    /// Converts a time or a record count to an offset in the consumer's partition. The consumer keeps its position.
     pub(super) async fn resolve(self, consumer: &mut Consumer) -> Result<StartAt, ConsumeFailure> {
         match self {
             Start::At(start_at) => Ok(start_at),

@@ -4,7 +4,7 @@ use rivven_cluster::id::{NodeId, PartitionEpoch, PartitionId};
 use rivven_cluster::partition::metadata::{
     Command, Election, Metadata, NodeState, Outcome, Partition, Refusal,
 };
-use rivven_cluster::quic::{Client, Ordered};
+use rivven_cluster::quic::Client;
 
 use crate::confirm::confirm_by_name;
 use crate::connection::{ConnectionOptions, format_ids, to_node_id};
@@ -35,6 +35,7 @@ pub struct Options {
 /// An election to request from the cluster.
 struct PlannedElection {
     partition: PartitionId,
+    /// The partition's epoch at the time of planning. The cluster refuses the election if it has changed since.
     epoch: PartitionEpoch,
     leader: NodeId,
 }
@@ -64,12 +65,15 @@ fn plan_elections(metadata: &Metadata, options: &Options) -> Result<Vec<PlannedE
     let requested_leader = options.node.map(to_node_id).transpose()?;
     let mut elections = Vec::new();
     for (number, partition) in (0..).zip(&topic.partitions) {
-        let is_named = options.partitions.contains(&number);
-        if is_named && let Some(leader) = partition.leader {
-            println!("partition {number}: node {leader} leads it, so no election is needed");
+        let is_listed = options.partitions.contains(&number);
+        // Without `--partition`, all partitions are selected.
+        if !is_listed && !options.partitions.is_empty() {
+            continue;
         }
-        let is_selected = is_named || options.partitions.is_empty();
-        if partition.leader.is_some() || !is_selected {
+        if let Some(leader) = partition.leader {
+            if is_listed {
+                println!("partition {number}: node {leader} leads it, so no election is needed");
+            }
             continue;
         }
         let Some(leader) = choose_leader(metadata, partition, requested_leader) else {
@@ -79,18 +83,19 @@ fn plan_elections(metadata: &Metadata, options: &Options) -> Result<Vec<PlannedE
         let other_replicas: Vec<NodeId> =
             partition.replicas.iter().copied().filter(|node| *node != leader).collect();
         println!("partition {number}: node {leader} will lead");
-        match (&partition.eligible[..], &other_replicas[..]) {
-            ([], []) => println!("  LOST: records that other nodes had and the new leader lacks"),
-            ([], other_replicas) => {
-                println!(
-                    "  LOST: records that {} may have and the new leader lacks",
-                    format_ids(other_replicas)
-                )
-            }
-            (eligible, _) => println!(
+        // An eligible replica is outside the ISR, but has every committed record (the ELR of KIP-966).
+        if !partition.eligible.is_empty() {
+            println!(
                 "  LOST: records that the new leader lacks: start a node that has them instead, if you can ({})",
-                format_ids(eligible)
-            ),
+                format_ids(&partition.eligible)
+            );
+        } else if other_replicas.is_empty() {
+            println!("  LOST: records that other nodes had and the new leader lacks");
+        } else {
+            println!(
+                "  LOST: records that {} may have and the new leader lacks",
+                format_ids(&other_replicas)
+            );
         }
         elections.push(PlannedElection {
             partition: PartitionId { topic: topic_id, number },
@@ -101,7 +106,8 @@ fn plan_elections(metadata: &Metadata, options: &Options) -> Result<Vec<PlannedE
     Ok(elections)
 }
 
-/// Returns the node that can lead: the requested one, or the one that probably has the most records.
+/// Returns the requested node if it is an active replica. Without a request, returns the active replica that probably has the
+/// most records.
 fn choose_leader(
     metadata: &Metadata,
     partition: &Partition,
@@ -110,12 +116,16 @@ fn choose_leader(
     let is_active = |node: &NodeId| {
         metadata.node(*node).is_some_and(|node_record| node_record.state == NodeState::Active)
     };
-    let adding_replicas: Vec<NodeId> = partition.adding().collect();
-    // A formerly eligible (`doubted`) replica comes first, and one that is still being added comes last.
-    let active_replicas = partition.replicas.iter().copied().filter(is_active);
-    active_replicas
-        .filter(|node| requested_leader.is_none_or(|requested_leader| requested_leader == *node))
-        .min_by_key(|node| (!partition.doubted.contains(node), adding_replicas.contains(node)))
+    let mut active_replicas = partition.replicas.iter().copied().filter(is_active);
+    if let Some(requested_leader) = requested_leader {
+        return active_replicas.find(|node| *node == requested_leader);
+    }
+    // `false` sorts first. So a replica that was once in sync or eligible wins, and then one that is not just being added.
+    active_replicas.min_by_key(|node| {
+        let is_not_last_known_eligible = !partition.doubted.contains(node);
+        let is_being_added = partition.adding().any(|added_node| added_node == *node);
+        (is_not_last_known_eligible, is_being_added)
+    })
 }
 
 async fn propose_elections(client: &Client, elections: &[PlannedElection]) -> Result<(), Failure> {
@@ -123,11 +133,11 @@ async fn propose_elections(client: &Client, elections: &[PlannedElection]) -> Re
     for PlannedElection { partition, epoch, leader } in elections {
         let election = Election::Unclean(*leader);
         let command = Command::ElectLeader { partition: *partition, epoch: *epoch, election };
-        let Ordered { answer, .. } = client.propose_metadata(command).await?;
-        match answer {
+        match client.propose_metadata(command).await?.answer {
             Ok(Outcome::Changed | Outcome::Same) => {
                 println!("partition {}: node {leader} leads", partition.number);
             }
+            // The partition has got a leader since the election was planned.
             Err(Refusal::IsEligible(current_leader)) => {
                 println!(
                     "partition {}: node {current_leader} leads, and no record was lost",

@@ -141,6 +141,9 @@ struct RetentionOptions {
     keep_seconds: Option<u32>,
 }
 
+/// A retention size up to this many bytes probably lacks its unit.
+const SUSPICIOUS_RETENTION_BYTES_MAX: u64 = 1024;
+
 impl RetentionOptions {
     /// Returns `base` with the limits that these options set.
     fn applied_to(&self, base: Retention) -> Retention {
@@ -157,7 +160,9 @@ impl RetentionOptions {
             eprintln!(
                 "note: a retention of 0 deletes all records after 90 s; `topic configure --keep-all` keeps them"
             );
-        } else if let Some(bytes @ ..=1024) = self.keep_bytes {
+        } else if let Some(bytes) = self.keep_bytes
+            && bytes <= SUSPICIOUS_RETENTION_BYTES_MAX
+        {
             eprintln!(
                 "note: each partition keeps only {}; write `{bytes}MiB` if you mean that",
                 counted(bytes, "byte")
@@ -177,18 +182,23 @@ async fn create(
     let name = new_topic.name.clone();
     let existing_id = manager.with_metadata(|metadata| metadata.topic_named(&name).map(|(id, _)| id));
     let id = match manager.create_topic(new_topic.clone()).await {
-        // Nodes that have just been started are active in a moment.
-        Err(PartitionError::Assign(AssignError::TooFewNodes { replicas, nodes })) => {
-            let awaited =
-                || format!("{}, one for each replica; available: {nodes}", counted(replicas, "active node"));
-            let _ = with_stall_notice(timeout(wait_limit, manager.wait_for_nodes(replicas.into())), awaited)
-                .await;
+        // The nodes may still be starting.
+        Err(PartitionError::Assign(AssignError::TooFewNodes { replicas, nodes: active_count })) => {
+            let describe_stall = || {
+                format!(
+                    "{}, one for each replica; available: {active_count}",
+                    counted(replicas, "active node")
+                )
+            };
+            let wait_for_nodes = timeout(wait_limit, manager.wait_for_nodes(replicas.into()));
+            // If the wait fails, the second attempt reports the missing nodes.
+            let _ = with_stall_notice(wait_for_nodes, describe_stall).await;
             manager.create_topic(new_topic).await?
         }
         result => result?,
     };
-    let state = if existing_id == Some(id) { "exists" } else { "is created" };
-    println!("topic {name} {state}, with the id {id}");
+    let outcome = if existing_id == Some(id) { "exists" } else { "is created" };
+    println!("topic {name} {outcome}, with the id {id}");
     Ok(())
 }
 
@@ -202,17 +212,20 @@ async fn delete(
         // A partition that has not answered has no offsets.
         let record_count: u64 =
             offsets_by_partition.iter().flatten().map(offsets::PartitionOffsets::record_count).sum();
-        let records = match offsets_by_partition.iter().filter(|offsets| offsets.is_none()).count() {
-            0 => counted(record_count, "record"),
-            unanswered_count => format!(
+        let unanswered_count = offsets_by_partition.iter().filter(|offsets| offsets.is_none()).count();
+        let records_text = if unanswered_count == 0 {
+            counted(record_count, "record")
+        } else {
+            format!(
                 "at least {} (no answer from {})",
                 counted(record_count, "record"),
                 counted(unanswered_count, "partition")
-            ),
+            )
         };
-        let partitions = counted(offsets_by_partition.len(), "partition");
-        confirmation
-            .ask(&format!("This permanently deletes topic {name}, with {partitions} and {records}."))?;
+        let partitions_text = counted(offsets_by_partition.len(), "partition");
+        confirmation.ask(&format!(
+            "This permanently deletes topic {name}, with {partitions_text} and {records_text}."
+        ))?;
     }
     manager.delete_topic(name).await?;
     println!("topic {name} is deleted");
@@ -232,7 +245,8 @@ async fn configure(
     new_spec: &TopicSpec,
 ) -> Result<(), Failure> {
     let TopicSpec { name, replicas, min_in_sync, retention, .. } = new_spec;
-    if replicas < min_in_sync && *replicas != old_spec.replicas {
+    let changes_replication_factor = *replicas != old_spec.replicas;
+    if changes_replication_factor && replicas < min_in_sync {
         return Err(Failure(format!(
             "a replication factor of {replicas} is below the minimum of {min_in_sync} in-sync replicas; add `--min-in-sync {replicas}` or less"
         )));
@@ -248,10 +262,9 @@ async fn configure(
         manager.set_replication_factor(name, *replicas).await?;
     }
     println!("topic {name} is configured");
-    if *replicas != old_spec.replicas {
-        let required_in_sync = new_spec.min_in_sync;
+    if changes_replication_factor {
         eprintln!(
-            "note: `plan show` lists the moves to a factor of {replicas}; writes need {required_in_sync} in sync (`--min-in-sync`)"
+            "note: `plan show` lists the moves to a factor of {replicas}; writes need {min_in_sync} in sync (`--min-in-sync`)"
         );
     }
     Ok(())
@@ -277,6 +290,7 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
             retention.warn_of_mistakes();
             let (client, manager) = connection.open_partition_manager().await?;
             let old_spec = current_spec(&manager, name)?;
+            // The default retention has no limits.
             let base_retention = if *keep_all { Retention::default() } else { old_spec.retention };
             let new_spec = TopicSpec {
                 replicas: replicas.unwrap_or(old_spec.replicas),
@@ -284,7 +298,8 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
                 retention: retention.applied_to(base_retention),
                 ..old_spec.clone()
             };
-            if replicas.is_some() || min_in_sync.is_some() || retention.has_any_limit() || *keep_all {
+            let sets_retention = retention.has_any_limit() || *keep_all;
+            if replicas.is_some() || min_in_sync.is_some() || sets_retention {
                 configure(&manager, &old_spec, &new_spec).await?;
             } else {
                 println!(

@@ -17,8 +17,10 @@ const OFFSETS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Offsets of a partition.
 #[derive(Clone, Serialize)]
 pub(super) struct PartitionOffsets {
+    /// The log start offset.
     pub(super) start: Offset,
     pub(super) high_watermark: Offset,
+    /// The leader's log end offset, which includes uncommitted records.
     end: Offset,
     /// Number of records that each follower lacks, as far as the leader knows.
     pub(super) lag: SortedMap<NodeId, u64>,
@@ -31,7 +33,7 @@ impl PartitionOffsets {
     }
 }
 
-/// Returns the offsets of each partition whose leader answers. It asks all leaders in parallel.
+/// Asks all leaders in parallel. The result is indexed by partition number, and has `None` if a request has failed.
 pub(super) async fn fetch_offsets(
     manager: Arc<PartitionManager>,
     topic_name: String,
@@ -45,9 +47,10 @@ pub(super) async fn fetch_offsets(
     let mut offsets_by_partition = vec![None; to_usize(partition_count)];
     for (partition_number, response) in requests.join_all().await {
         let Ok(Ok(Offsets { start, high_watermark, end, followers })) = response else { continue };
-        let lag_of =
-            |(node, follower_end): (NodeId, Offset)| (node, end.value().saturating_sub(follower_end.value()));
-        let lag = followers.into_iter().map(lag_of).collect();
+        let lag = followers
+            .into_iter()
+            .map(|(follower, follower_end)| (follower, end.value().saturating_sub(follower_end.value())))
+            .collect();
         offsets_by_partition[to_usize(partition_number)] =
             Some(PartitionOffsets { start, high_watermark, end, lag });
     }

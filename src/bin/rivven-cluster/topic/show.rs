@@ -12,21 +12,36 @@ use crate::connection::format_ids;
 use crate::output::{Failure, print_json};
 use crate::plural::counted;
 
-/// Output of `describe --json`.
+/// A topic in the output of `list --json` and `describe`.
 #[derive(Serialize)]
 struct TopicDescription<'a> {
     id: TopicId,
+    /// All fenced nodes of the cluster, which can neither lead a partition nor be in sync.
     fenced: Vec<NodeId>,
     #[serde(flatten)]
     topic: &'a Topic,
-    /// Offsets of each partition whose leader answers.
+    /// The offsets by partition number, with `None` if the leader has not answered. Empty for `list`.
     offsets: Vec<Option<PartitionOffsets>>,
+}
+
+impl<'a> TopicDescription<'a> {
+    fn without_offsets(metadata: &Metadata, id: TopicId, topic: &'a Topic) -> TopicDescription<'a> {
+        let fenced_nodes = metadata.nodes().filter(|(_, node_record)| node_record.state == NodeState::Fenced);
+        TopicDescription {
+            id,
+            fenced: fenced_nodes.map(|(node, _)| node).collect(),
+            topic,
+            offsets: Vec::new(),
+        }
+    }
 }
 
 pub(super) fn list(metadata: &Metadata, as_json: bool) -> Result<(), Failure> {
     if as_json {
-        let topics: Vec<TopicDescription> =
-            metadata.topics().map(|(id, topic)| description_of(metadata, id, topic, &[])).collect();
+        let topics: Vec<TopicDescription> = metadata
+            .topics()
+            .map(|(id, topic)| TopicDescription::without_offsets(metadata, id, topic))
+            .collect();
         print_json(&topics)?;
         return Ok(());
     }
@@ -38,7 +53,9 @@ pub(super) fn list(metadata: &Metadata, as_json: bool) -> Result<(), Failure> {
         let leaderless_count = topic.partitions.iter().filter(|partition| partition.leader.is_none()).count();
         let spec = &topic.spec;
         let is_under_replicated = |partition: &&Partition| {
-            partition.in_sync.len() < partition.replicas.len().max(spec.replicas.into())
+            // A partition can have fewer replicas than the replication factor, or more during a reassignment.
+            let expected_isr_size = partition.replicas.len().max(spec.replicas.into());
+            partition.in_sync.len() < expected_isr_size
         };
         let under_replicated_count = topic.partitions.iter().filter(is_under_replicated).count();
         println!(
@@ -52,17 +69,7 @@ pub(super) fn list(metadata: &Metadata, as_json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-fn description_of<'a>(
-    metadata: &Metadata,
-    id: TopicId,
-    topic: &'a Topic,
-    offsets: &[Option<PartitionOffsets>],
-) -> TopicDescription<'a> {
-    let fenced = metadata.nodes().filter(|(_, node_record)| node_record.state == NodeState::Fenced);
-    TopicDescription { id, fenced: fenced.map(|(node, _)| node).collect(), topic, offsets: offsets.to_vec() }
-}
-
-/// Describes one topic, or all.
+/// Describes the topic with this name, or all topics.
 pub(super) async fn describe(
     manager: &Arc<PartitionManager>,
     name: Option<&str>,
@@ -75,31 +82,38 @@ pub(super) async fn describe(
     };
     let requests: Vec<_> =
         names.iter().map(|name| tokio::spawn(fetch_offsets(manager.clone(), name.clone()))).collect();
-    let mut offsets = Vec::new();
+    let mut offsets_by_topic = Vec::new();
     for request in requests {
-        // A topic that does not exist is noticed below.
-        offsets.push(request.await?.unwrap_or_default());
+        // The request fails if the topic does not exist, which the lookup below handles.
+        offsets_by_topic.push(request.await?.unwrap_or_default());
     }
     manager.with_metadata(|metadata| {
-        let descriptions = names.iter().zip(&offsets).filter_map(|(name, offsets)| {
-            let (id, topic) = metadata.topic_named(name)?;
-            Some(description_of(metadata, id, topic, offsets))
-        });
-        let descriptions: Vec<TopicDescription> = descriptions.collect();
-        match (name, &descriptions[..]) {
-            (Some(name), []) => Err(Failure(format!("topic {name:?} does not exist"))),
-            (Some(_), [only]) if as_json => print_json(only),
-            _ if as_json => print_json(&descriptions),
-            _ => {
-                for (index, description) in descriptions.iter().enumerate() {
-                    if index > 0 {
-                        println!();
-                    }
-                    print_description(metadata, description);
-                }
-                Ok(())
+        let mut descriptions = Vec::new();
+        for (name, offsets) in names.iter().zip(offsets_by_topic) {
+            if let Some((id, topic)) = metadata.topic_named(name) {
+                descriptions.push(TopicDescription {
+                    offsets,
+                    ..TopicDescription::without_offsets(metadata, id, topic)
+                });
             }
         }
+        if let Some(name) = name {
+            let Some(description) = descriptions.first() else {
+                return Err(Failure(format!("topic {name:?} does not exist")));
+            };
+            if as_json {
+                return print_json(description);
+            }
+        } else if as_json {
+            return print_json(&descriptions);
+        }
+        for (index, description) in descriptions.iter().enumerate() {
+            if index > 0 {
+                println!();
+            }
+            print_description(metadata, description);
+        }
+        Ok(())
     })
 }
 
@@ -114,12 +128,11 @@ fn print_description(metadata: &Metadata, description: &TopicDescription) {
         spec.min_in_sync
     );
     println!("kept: {}", spec.retention);
-    for (node, node_record) in
-        metadata.nodes().filter(|(_, node_record)| node_record.state != NodeState::Active)
-    {
+    for (node, node_record) in metadata.nodes() {
         let state = match node_record.state {
             NodeState::Fenced => format!("fenced: {}", node_record.reason),
-            NodeState::ShuttingDown | NodeState::Active => "shutting down".to_owned(),
+            NodeState::ShuttingDown => "shutting down".to_owned(),
+            NodeState::Active => continue,
         };
         println!("node {node} at {} is {state}", node_record.address);
     }
@@ -128,10 +141,12 @@ fn print_description(metadata: &Metadata, description: &TopicDescription) {
         "partition", "leader", "replicas", "in sync", "epoch", "start", "committed", "lag"
     );
     for (number, partition) in topic.partitions.iter().enumerate() {
-        let offsets = offsets.get(number).and_then(Option::as_ref);
-        let offset_cell = |select: fn(&PartitionOffsets) -> u64| {
-            offsets.map_or("?".to_owned(), |offsets| select(offsets).to_string())
+        let partition_offsets = offsets.get(number).and_then(Option::as_ref);
+        let offset_cell = |select_value: fn(&PartitionOffsets) -> u64| match partition_offsets {
+            Some(offsets) => select_value(offsets).to_string(),
+            None => "?".to_owned(),
         };
+        let leader_change_cause = &partition.why;
         println!(
             "{number:>9}  {:>6}  {:<16} {:<16} {:>5} {:>10} {:>10} {:>8}  {}{}",
             partition.leader.map_or("none".to_owned(), |leader| leader.to_string()),
@@ -141,13 +156,13 @@ fn print_description(metadata: &Metadata, description: &TopicDescription) {
             offset_cell(|offsets| offsets.start.value()),
             offset_cell(|offsets| offsets.high_watermark.value()),
             offset_cell(|offsets| offsets.lag.values().max().copied().unwrap_or_default()),
-            partition.why,
+            leader_change_cause,
             format_remarks(partition)
         );
     }
 }
 
-/// Describes the exceptional state of a partition, if there is any.
+/// Returns the remarks at the end of a partition's row, each with a leading `; `. A healthy, settled partition has none.
 fn format_remarks(partition: &Partition) -> String {
     let mut remarks = String::new();
     if let Some(reassignment) = &partition.reassignment {

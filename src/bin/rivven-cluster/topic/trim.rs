@@ -11,7 +11,7 @@ use crate::connection::ConnectionOptions;
 use crate::output::Failure;
 use crate::records::stall::{NeededPartitions, with_stall_notice};
 
-/// The search for the end of damage steps by the number of damaged records so far, divided by this.
+/// The search for an intact batch lengthens its step by one offset for every this many damaged offsets that it has passed.
 const STEP_GROWTH_DIVISOR: u64 = 16;
 
 pub async fn trim(
@@ -34,9 +34,12 @@ pub async fn trim(
     let mut consumer = Consumer::new(manager.clone(), topic_name, partition, StartAt::Earliest);
     let deletion = consumer.delete_before(Offset::new(trim_offset));
     let new_start = match with_stall_notice(deletion, || needed_partitions.describe_write_stall()).await {
+        // The leader cannot read the batch at `trim_offset` from its disk.
         Err(ConsumeFailure::Refused(PartitionRequestError::Malformed(_))) => {
             let intact_offset = first_offset_after_damage(&mut consumer, trim_offset).await?;
-            let caution = if intact_offset.saturating_sub(trim_offset) > STEP_GROWTH_DIVISOR {
+            // Beyond this distance, the search no longer probes every offset.
+            let may_have_skipped_batches = intact_offset.saturating_sub(trim_offset) > STEP_GROWTH_DIVISOR;
+            let caution = if may_have_skipped_batches {
                 "; a few intact batches may lie before it, and the leader's log names the end of each damaged one"
             } else {
                 ""
@@ -57,18 +60,18 @@ pub async fn trim(
     Ok(())
 }
 
-/// Returns the first offset of an intact batch after `damaged_offset`, or the end of the log.
+/// Returns the first offset of an intact batch after `damaged_offset`, or the high watermark.
 async fn first_offset_after_damage(consumer: &mut Consumer, damaged_offset: u64) -> Result<u64, Failure> {
-    let end = consumer.offsets().await?.high_watermark.value();
-    // `low` is always in a damaged batch, and `high` is in an intact one or at the end.
+    // `low` is always in a damaged batch, and `high` is in an intact one or at the high watermark.
     let mut low = damaged_offset;
-    let mut high = end;
+    let mut high = consumer.offsets().await?.high_watermark.value();
     while low + 1 < high {
-        // Small steps pass only a few intact records between two damaged ranges.
+        // Plain bisection could jump over many intact records into a later damaged range, so the step is limited.
         let step = 1 + (low - damaged_offset) / STEP_GROWTH_DIVISOR;
         let probe_offset = (low + step).min(low.midpoint(high));
         consumer.seek(StartAt::Offset(Offset::new(probe_offset)));
-        match consumer.next_batches(Duration::ZERO).await {
+        let fetch_wait = Duration::ZERO;
+        match consumer.next_batches(fetch_wait).await {
             Err(ConsumeFailure::Damaged { .. }) => low = probe_offset,
             Err(failure) => return Err(failure.into()),
             Ok(_) => high = probe_offset,

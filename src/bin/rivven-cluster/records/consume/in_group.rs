@@ -17,7 +17,7 @@ use super::printing::{Printer, PrinterState};
 use super::retries::{FailureCause, RetryPolicy};
 use crate::output::Failure;
 use crate::plural::counted_are;
-use crate::records::group::fetch_members_and_rows;
+use crate::records::group::fetch_group_description;
 use crate::records::stall::NOTICE_DELAY;
 use crate::records::start::Start;
 use crate::signals::Signals;
@@ -249,7 +249,7 @@ impl Member<'_> {
             return Ok(ControlFlow::Break(()));
         }
         // There is one row for each partition, as in the output of `group describe`.
-        let (_members, rows) = fetch_members_and_rows(&self.manager, self.group, &self.options.topic).await?;
+        let rows = fetch_group_description(&self.manager, self.group, &self.options.topic).await?.rows;
         let is_owned = |partition: u32| owned_partitions.binary_search(&partition).is_ok();
         let rows_of_others = rows.iter().filter(|row| !is_owned(row.partition));
         let lag_of_others: u64 = rows_of_others.filter_map(|row| row.lag).sum();

@@ -68,20 +68,23 @@ pub struct ConsumeOptions {
 }
 
 impl ConsumeOptions {
-    /// Returns whether the command commits before it ends by a signal.
+    /// Returns whether the command has its own signal handlers. A group member needs them to commit its positions on exit.
     pub fn handles_signals(&self) -> bool {
         self.group.is_some()
     }
 
+    /// Returns the start that `--last` or `--from` requests.
     pub(super) fn start(&self) -> Start {
         self.last.map_or(self.from, Start::Last)
     }
 
     pub(super) fn format(&self) -> OutputFormat {
-        match (self.json, self.base64) {
-            (true, _) => OutputFormat::Json,
-            (false, true) => OutputFormat::Lossless,
-            (false, false) => OutputFormat::Value,
+        if self.json {
+            OutputFormat::Json
+        } else if self.base64 {
+            OutputFormat::Lossless
+        } else {
+            OutputFormat::Value
         }
     }
 }
@@ -107,7 +110,8 @@ impl OnDeletion {
     pub(super) fn fallback_start(self) -> StartAt {
         match self {
             OnDeletion::Continue => StartAt::Earliest,
-            OnDeletion::Stop => StartAt::Offset(Offset::default()),
+            // A read at offset 0 fails if the log has lost its first records.
+            OnDeletion::Stop => StartAt::Offset(Offset::new(0)),
         }
     }
 }

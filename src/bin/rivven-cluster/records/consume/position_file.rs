@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::output::Failure;
 
-/// Errors of a file that can still be written in place, such as a bind mount.
+/// Errors with which the atomic replacement of a file can fail although it is writable in place, as for a bind mount.
 const REPLACE_UNSUPPORTED_ERRORS: [ErrorKind; 4] = [
     ErrorKind::ResourceBusy,
     ErrorKind::PermissionDenied,
@@ -20,36 +20,37 @@ const REPLACE_UNSUPPORTED_ERRORS: [ErrorKind; 4] = [
     ErrorKind::CrossesDevices,
 ];
 
-/// Position up to which a topic was printed.
+/// The positions up to which the partitions of a topic were printed. The file stores them as JSON.
 #[derive(Default, Deserialize, Serialize)]
 pub struct PositionFile {
     topic: String,
-    /// The next offset of each partition. Earlier versions know only this, and users may edit it.
+    /// The next offset to read, by partition number. Earlier releases know only this field, and users may edit it.
     partitions: SortedMap<u32, u64>,
-    /// The complete position in each partition's log. It counts only if its offset equals the one in `partitions`.
+    /// The full position, which can also detect a diverged log, by partition number. An entry is ignored if its offset
+    /// differs from that in `partitions`.
     #[serde(default)]
     logs: SortedMap<u32, RecordPosition>,
-    /// `None` if the position is not stored.
+    /// `None` without `--position`, so that the positions are kept only in memory.
     #[serde(skip)]
     path: Option<PathBuf>,
+    /// Whether a position has changed since the last write.
     #[serde(skip)]
     is_dirty: bool,
 }
 
 impl PositionFile {
+    /// Reads the file, and creates it if it is missing. Fails if it is not writable, or belongs to another topic.
     pub fn read(path: Option<&Path>, topic: &str) -> Result<PositionFile, Failure> {
         let empty_file = PositionFile { topic: topic.to_owned(), ..PositionFile::default() };
         let Some(path) = path else { return Ok(empty_file) };
         let to_failure = |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", path.display()));
-        let to_write_failure =
-            |error: io::Error| to_failure(&format_args!("cannot store a position there: {error}"));
-        let empty_file =
-            PositionFile { path: Some(resolve_writable_path(path).map_err(to_write_failure)?), ..empty_file };
+        let resolved_path = resolve_writable_path(path)
+            .map_err(|error| to_failure(&format_args!("cannot store a position there: {error}")))?;
         let text = std::fs::read_to_string(path).map_err(|error| to_failure(&error))?;
         // An editor may have added a byte order mark.
         let text = text.trim_start_matches('\u{feff}').trim();
         if text.is_empty() {
-            return Ok(empty_file);
+            return Ok(PositionFile { path: Some(resolved_path), ..empty_file });
         }
         let stored_file: PositionFile = serde_json::from_str(text).map_err(|error| {
             to_failure(&format_args!("this is no position file ({error}): use another file"))
@@ -60,25 +61,23 @@ impl PositionFile {
                 stored_file.topic
             )));
         }
-        Ok(PositionFile { path: empty_file.path, ..stored_file })
+        Ok(PositionFile { path: Some(resolved_path), ..stored_file })
     }
 
     pub fn is_empty(&self) -> bool {
         self.partitions.is_empty()
     }
 
-    /// Returns the position for the number of this partition. It may be one in an earlier topic of the same name.
+    /// Looks up a position by partition number alone, so the result may belong to a deleted topic of the same name.
     pub fn position(&self, partition: PartitionId) -> Option<RecordPosition> {
         let offset = Offset::new(*self.partitions.get(&partition.number)?);
-        match self.logs.get(&partition.number) {
-            Some(stored_position)
-                if stored_position.partition().number == partition.number
-                    && stored_position.offset() == offset =>
-            {
-                Some(stored_position.clone())
-            }
-            _ => Some(RecordPosition::new(partition, offset)),
+        if let Some(full_position) = self.logs.get(&partition.number)
+            && full_position.partition().number == partition.number
+            && full_position.offset() == offset
+        {
+            return Some(full_position.clone());
         }
+        Some(RecordPosition::new(partition, offset))
     }
 
     pub fn set_position(&mut self, position: RecordPosition) {
@@ -90,7 +89,7 @@ impl PositionFile {
         self.logs.insert(partition_number, position);
     }
 
-    /// Replaces the file, if the position has changed.
+    /// Writes the file if a position has changed.
     pub fn write_if_dirty(&mut self) -> Result<(), Failure> {
         if !self.is_dirty {
             return Ok(());
@@ -98,15 +97,15 @@ impl PositionFile {
         self.is_dirty = false;
         let Some(path) = &self.path else { return Ok(()) };
         let json = serde_json::to_vec(self)?;
-        let write_result = match std::fs::metadata(path) {
-            // A device such as `/dev/null` must stay what it is.
-            Ok(metadata) if !metadata.is_file() => Ok(()),
-            _ => match replace_atomically(path, &json) {
-                Err(error) if REPLACE_UNSUPPORTED_ERRORS.contains(&error.kind()) => {
-                    overwrite_in_place(path, json)
-                }
-                replace_result => replace_result,
-            },
+        // A device such as `/dev/null` must not be replaced by a regular file.
+        if std::fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
+            return Ok(());
+        }
+        let write_result = match replace_atomically(path, &json) {
+            Err(error) if REPLACE_UNSUPPORTED_ERRORS.contains(&error.kind()) => {
+                overwrite_in_place(path, json)
+            }
+            result => result,
         };
         write_result.map_err(|error| Failure(format!("{}: {error}", path.display())))
     }
@@ -114,25 +113,27 @@ impl PositionFile {
 
 /// Creates the file if it is missing, and returns its path without symbolic links. Fails if it cannot be written.
 fn resolve_writable_path(path: &Path) -> io::Result<PathBuf> {
-    let open_result = File::options().append(true).create(true).open(path);
-    let resolved_path = path.canonicalize();
-    match (open_result, resolved_path) {
-        (Ok(_), resolved_path) => resolved_path,
-        // A read-only file can still be replaced.
-        (Err(_), Ok(resolved_path)) if resolved_path.is_file() => {
+    let Err(open_error) = File::options().append(true).create(true).open(path) else {
+        return path.canonicalize();
+    };
+    match path.canonicalize() {
+        Ok(resolved_path) if resolved_path.is_file() => {
+            // A read-only file may still be replaceable. To find out, replace it with its own content.
             replace_atomically(&resolved_path, &std::fs::read(&resolved_path)?)?;
             Ok(resolved_path)
         }
-        (Err(error), _) => Err(error),
+        Ok(_) | Err(_) => Err(open_error),
     }
 }
 
-/// Replaces a file atomically.
+/// Writes a temporary file, and renames it to `path`.
 fn replace_atomically(path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary_path = path.with_added_extension("new");
     let mut file = File::create(&temporary_path)?;
-    // Some file systems have no permissions.
-    let _ = std::fs::metadata(path).and_then(|old_metadata| file.set_permissions(old_metadata.permissions()));
+    if let Ok(old_metadata) = std::fs::metadata(path) {
+        // This fails on file systems without permissions.
+        let _ = file.set_permissions(old_metadata.permissions());
+    }
     let replace_result = file
         .write_all(content)
         .and_then(|()| file.sync_data())
@@ -143,10 +144,13 @@ fn replace_atomically(path: &Path, content: &[u8]) -> io::Result<()> {
     replace_result
 }
 
-/// Overwrites a file that cannot be replaced, such as a bind mount. It is padded instead of truncated, so it is never empty.
+/// Overwrites a file, and pads it with spaces to its old length. After a truncation, a crash could leave it empty.
 fn overwrite_in_place(path: &Path, mut content: Vec<u8>) -> io::Result<()> {
     let mut file = File::options().write(true).open(path)?;
-    content.resize(content.len().max(to_usize(file.metadata()?.len())), b' ');
+    let old_len = to_usize(file.metadata()?.len());
+    if content.len() < old_len {
+        content.resize(old_len, b' ');
+    }
     file.write_all(&content)?;
     file.sync_data()
 }

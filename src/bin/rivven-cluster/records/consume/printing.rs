@@ -25,16 +25,13 @@ const PIPE_BUF_BYTES: usize = 4096;
 /// Time for which the thread waits for free space before it checks whether it is to stop.
 const POLL_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 
-/// The value of [`Printer::remaining_records`] without `--count`.
-const UNLIMITED: u64 = u64::MAX;
-
-/// Prints one batch of records at a time, up to a total number.
+/// Prints one batch of records at a time, up to the limit of `--count`.
 pub struct Printer {
     job_sender: std::sync::mpsc::Sender<Job>,
     shared: Arc<Shared>,
     current_batch: Option<PendingBatch>,
-    /// Number of records that may still be printed.
-    remaining_records: u64,
+    /// Number of records that may still be printed. `None` without `--count`.
+    remaining_record_count: Option<u64>,
 }
 
 /// What a [`Printer`] is doing.
@@ -43,7 +40,7 @@ pub enum PrinterState {
     Printing,
     /// The printer accepts another batch.
     Ready,
-    /// No more records may follow, because the output is closed or the total is reached.
+    /// No more records may follow, because the output is closed or the limit of `--count` is reached.
     Finished,
 }
 
@@ -63,10 +60,11 @@ struct PendingBatch {
 /// Whether the standard output still accepts records after a batch.
 enum OutputState {
     Open,
+    /// A write has failed, for example because the reader has closed the pipe.
     Closed,
 }
 
-/// How the write of a chunk has ended.
+/// How the write of a chunk has ended. A chunk consists of whole lines, and is never abandoned halfway.
 enum ChunkOutcome {
     Written,
     /// [`Printer::stop`] was called before the first byte.
@@ -92,21 +90,19 @@ impl Printer {
                 let _ = result_sender.send(thread_shared.print_batch(partition, &records, format));
             }
         })?;
-        Ok(Printer {
-            job_sender,
-            shared,
-            current_batch: None,
-            remaining_records: record_limit.unwrap_or(UNLIMITED),
-        })
+        Ok(Printer { job_sender, shared, current_batch: None, remaining_record_count: record_limit })
     }
 
-    /// Begins to print records. There must be at least one.
+    /// Hands a batch to the thread. `records` must not be empty.
     pub fn begin_batch(&mut self, partition: u32, mut records: Vec<Consumed>) {
         let first_offset = records[0].offset;
         let (result_sender, result_receiver) = oneshot::channel();
-        records.truncate(to_usize(self.remaining_records));
+        if let Some(remaining_count) = self.remaining_record_count {
+            records.truncate(to_usize(remaining_count));
+        }
         self.shared.printed_end_offset.store(first_offset.value(), Ordering::Release);
         self.shared.should_stop.store(false, Ordering::Release);
+        // If the thread has died, `wait_for_batch` reports it.
         let _ = self.job_sender.send(Job { partition, records, result_sender });
         self.current_batch = Some(PendingBatch { first_offset, result_receiver });
     }
@@ -116,7 +112,7 @@ impl Printer {
         Offset::new(self.shared.printed_end_offset.load(Ordering::Acquire))
     }
 
-    /// Makes the thread stop after the record that it is writing.
+    /// Ends the current batch early, after the chunk that the thread is writing.
     pub fn stop(&self) {
         self.shared.should_stop.store(true, Ordering::Release);
     }
@@ -129,7 +125,10 @@ impl Printer {
             return Ok(PrinterState::Printing);
         };
         self.current_batch = None;
-        self.remaining_records -= self.printed_end_offset().value() - first_offset.value();
+        let printed_count = self.printed_end_offset().value() - first_offset.value();
+        if let Some(remaining_count) = &mut self.remaining_record_count {
+            *remaining_count -= printed_count;
+        }
         let print_result = receive_result?;
         match print_result? {
             OutputState::Open => Ok(self.idle_state()),
@@ -137,8 +136,9 @@ impl Printer {
         }
     }
 
+    /// Returns the state between two batches.
     fn idle_state(&self) -> PrinterState {
-        if self.remaining_records > 0 { PrinterState::Ready } else { PrinterState::Finished }
+        if self.remaining_record_count == Some(0) { PrinterState::Finished } else { PrinterState::Ready }
     }
 }
 
@@ -151,17 +151,19 @@ impl Shared {
         format: OutputFormat,
     ) -> Result<OutputState, Failure> {
         let mut buffer = Vec::new();
+        // The offset after the last record of the chunk that is being collected in `buffer`.
         let mut chunk_end_offset = Offset::default();
         for record in records {
             let chunk_len = buffer.len();
             append_line(&mut buffer, partition, record, format)?;
-            // If the new line does not fit, the lines before it are a chunk.
+            // If the new line does not fit into the chunk, write the chunk without it. The line begins the next chunk.
             if chunk_len > 0 && buffer.len() > PIPE_BUF_BYTES {
                 match self.write_chunk(&buffer[..chunk_len], chunk_end_offset) {
-                    Ok(ChunkOutcome::Written) => buffer.drain(..chunk_len),
+                    Ok(ChunkOutcome::Written) => {}
                     Ok(ChunkOutcome::Stopped) => return Ok(OutputState::Open),
                     Err(error) => return Ok(close_output_after(error)),
-                };
+                }
+                buffer.drain(..chunk_len);
             }
             chunk_end_offset = record.offset.next();
         }
@@ -171,7 +173,7 @@ impl Shared {
         }
     }
 
-    /// Writes whole lines, which hold the records before `end_offset`.
+    /// Writes a chunk, and then publishes `end_offset`, the offset after its last record.
     fn write_chunk(&self, chunk: &[u8], end_offset: Offset) -> io::Result<ChunkOutcome> {
         let stdout = io::stdout();
         let mut written_bytes = 0;
@@ -181,6 +183,7 @@ impl Shared {
             if !has_begun && self.should_stop.load(Ordering::Acquire) {
                 return Ok(ChunkOutcome::Stopped);
             }
+            // A chunk with a single long line needs several writes.
             let write_end = chunk.len().min(written_bytes + PIPE_BUF_BYTES);
             let write_result = match poll_result {
                 // The poll has timed out.
@@ -199,7 +202,7 @@ impl Shared {
     }
 }
 
-/// Stores the error for the end of the command. After any error, the output counts as closed.
+/// Keeps a write error so that the command reports it on exit, and treats the output as closed.
 fn close_output_after(error: io::Error) -> OutputState {
     output::record_write_result(Err(error));
     OutputState::Closed
