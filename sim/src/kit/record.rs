@@ -6,6 +6,9 @@ use serde::Serialize;
 use crate::kit::faults::{Fate, Fault, Host};
 
 /// One event of a run.
+///
+/// A cluster runs either on *turmoil*, where real QUIC sends datagrams, or in the *pure world*, which passes whole
+/// messages between sans-IO nodes.
 #[derive(Debug, Serialize)]
 pub enum Record<'a> {
     /// A host sent a UDP datagram.
@@ -16,9 +19,9 @@ pub enum Record<'a> {
         to: Host,
         /// Length in bytes.
         length: usize,
-        /// Hash of the bytes.
+        /// XXH3 hash of the contents. The contents themselves are not recorded.
         bytes: u64,
-        /// What the network did with the datagram.
+        /// Whether the network dropped or delivered the datagram, and with which delay.
         fate: Fate,
     },
     /// A host sent a message, in the pure world. An earlier [`Output`](Record::Output) has its contents.
@@ -27,7 +30,7 @@ pub enum Record<'a> {
         from: Host,
         /// Receiver.
         to: Host,
-        /// What the network did with the message.
+        /// Whether the network dropped or delivered the message, and with which delay.
         fate: Fate,
     },
     /// A process started.
@@ -36,7 +39,7 @@ pub enum Record<'a> {
         node: u64,
         /// Number of the process among those of this node, from 1.
         process: u64,
-        /// Reason why the process ended at once, if it did.
+        /// The error with which the process refused to start, or `None` if it runs.
         refused: Option<&'a str>,
     },
     /// A node got an input.
@@ -68,16 +71,16 @@ pub enum Record<'a> {
         id: u64,
         /// The fault.
         fault: &'a Fault,
-        /// Whether it began; otherwise it ended.
+        /// `true` if the fault began, and `false` if it ended.
         begins: bool,
     },
     /// A client learned the outcome of its command.
     Outcome {
         /// Number of the client.
         client: u64,
-        /// Number of the client's operation.
+        /// Number of the command among the operations of this client.
         operation: u64,
-        /// The outcome.
+        /// Name of the outcome, which says whether the command succeeded, failed or has an unknown result.
         outcome: &'a str,
     },
 }

@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+/// Defines [`Rule`] from a list of variants, each with the name that reports and the command line use.
 macro_rules! rules {
     ($($(#[$doc:meta])* $rule:ident $name:literal,)*) => {
         /// An invariant that the checkers enforce.
@@ -41,25 +42,25 @@ rules! {
     Monotone "monotone",
     /// A message is sent only after the state that it promises is durable.
     DurablePromise "durable-promise",
-    /// A cluster bootstraps only after all founding nodes have durably agreed on the set of founding nodes.
+    /// A cluster bootstraps only after all initial voters have durably agreed on the set of initial voters.
     Formation "formation",
-    /// A damaged disk is rejected, or read as a state that it once had.
+    /// A store either rejects a damaged disk, or returns a state that the disk once had.
     Stored "stored",
     /// An acknowledged command was applied at its index. A failed command was never applied.
     Acknowledged "acknowledged",
-    /// Each result follows from the log, and the order of the log respects real time.
+    /// Replaying the log reproduces the result of each command and query, and the order of the log respects real time.
     Oracle "oracle",
     /// The history of each register is linearizable.
     Linearizability "linearizability",
     /// The cluster serves requests again after the faults end.
     Liveness "liveness",
-    /// A healthy quorum serves every call of every program while the faults of the other nodes last.
+    /// A healthy quorum serves every call of every client, even while the other nodes are faulty.
     Availability "availability",
-    /// During a graceful procedure without faults, no call fails and no lease is lost.
+    /// During planned maintenance without faults, no call fails and no lease is lost.
     Continuity "continuity",
-    /// The leadership does not flap, and comes to the voter with the highest priority.
+    /// Leadership does not flap. Without faults, the voter with the highest priority ends up as the leader.
     Leadership "leadership",
-    /// A cluster reports that it is healthy, or can spare a node, only if that is true. It reports its recovery.
+    /// A cluster reports "healthy" or that a node can stop only if that is true. Once recovered, it reports no problem.
     Health "health",
     /// Each request has exactly one reply.
     Conservation "conservation",
@@ -75,7 +76,7 @@ rules! {
     SessionIds "session-ids",
     /// Only one leader uses a fencing token, even after a forced recovery or a restore.
     FencingTokens "fencing-tokens",
-    /// Starting, replacing or canceling a reassignment never drops a complete copy that is needed.
+    /// Starting, replacing or canceling a reassignment never drops an up-to-date replica that is still needed.
     CompleteCopies "complete-copies",
     /// The only survivor of a forced recovery or a restore leads all partitions of which it has a replica. A backup
     /// of the running cluster has everything that was committed before it began.
@@ -97,38 +98,40 @@ rules! {
     ReadIndexes "read-indexes",
     /// A consumer group processes every record, as often as its delivery guarantee allows, and a partition has one owner.
     Groups "groups",
-    /// A node reports that it is ready only if the conditions of the manual hold.
+    /// A node reports that it is ready only if the documented conditions for readiness hold.
     Readiness "readiness",
-    /// A lasting fault of a disk, a port or a follower is named, no absent one is, and slow disks or a stale name are overcome.
+    /// Nodes report each gray failure of a disk, a port or a follower, and no false one. They also elect a leader on slow
+    /// disks, and recover from a stale DNS record.
     Diagnosis "diagnosis",
-    /// A documented procedure ends, and never costs the quorum or the availability of a partition.
+    /// A documented operator procedure terminates, and never loses the quorum or makes a partition unavailable.
     Procedures "procedures",
-    /// Damaged records cost no store, and are repaired if another replica has them, even if no client reads them.
+    /// Damaged records do not make the whole store unusable. They are repaired if another replica has them, even if no
+    /// client reads them.
     Repair "repair",
     /// Nodes report it when their state machines diverge.
     Divergence "divergence",
-    /// After a crash, a state on disk has exactly the rows that its journal claims. It fails only if its disk does.
+    /// After a crash, an on-disk state machine has exactly the rows that its journal claims. It fails only on disk faults.
     Database "database",
-    /// Nodes send clients only where they can be served, and clients avoid nodes that fail. Invalid and forbidden requests
-    /// fail.
+    /// Clients are redirected only to nodes that can serve them, and avoid nodes that fail. Invalid and forbidden requests
+    /// are rejected.
     Clients "clients",
-    /// Nothing is sent or appended again and again while the first copy is on its way.
+    /// No message or entry is retransmitted or appended repeatedly while its first copy is still in flight.
     Efficiency "efficiency",
-    /// Steps, queues and batches stay within their bounds.
+    /// The work of each step, and the sizes of queues and batches, stay within their bounds.
     Resources "resources",
     /// A candidate needs a pre-vote, and a leader without a quorum steps down.
     Disruption "disruption",
     /// No request succeeds without permission, and none with permission is denied.
     Access "access",
-    /// A flight recording replays to the same outputs.
+    /// Replaying the inputs in a node's flight recording produces the same outputs.
     Replay "replay",
     /// A forged message that contradicts itself or the state of its receiver is rejected.
     Lies "lies",
-    /// No node rejects a message from a correct peer as invalid.
+    /// There are no false alarms: no node rejects a message from a correct peer as invalid.
     Alarm "alarm",
     /// The application's own invariants hold on every node.
     Application "application",
-    /// No node panics, and no node halts without a reason.
+    /// The nodes' own assertions hold: no node panics, and no node halts without a reason.
     Invariant "invariant",
     /// The result of each call follows from a state of the committed log between the call and its return.
     Model "model",
@@ -138,10 +141,11 @@ impl FromStr for Rule {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Rule, String> {
-        Rule::ALL.iter().copied().find(|rule| rule.to_string() == name).ok_or_else(|| {
-            let names: Vec<String> = Rule::ALL.iter().map(Rule::to_string).collect();
-            format!("unknown invariant {name:?}; expected one of {}", names.join(", "))
-        })
+        if let Some(rule) = Rule::ALL.iter().find(|rule| rule.to_string() == name) {
+            return Ok(*rule);
+        }
+        let names: Vec<String> = Rule::ALL.iter().map(Rule::to_string).collect();
+        Err(format!("unknown invariant {name:?}; expected one of {}", names.join(", ")))
     }
 }
 
@@ -163,6 +167,7 @@ impl fmt::Display for Violation {
 /// Result of a check.
 pub type Verdict = Result<(), Violation>;
 
-pub(crate) fn broken(rule: Rule, what: String) -> Verdict {
-    Err(Violation { rule, what })
+/// Returns the verdict that `rule` is violated.
+pub(crate) fn broken(rule: Rule, description: String) -> Verdict {
+    Err(Violation { rule, what: description })
 }

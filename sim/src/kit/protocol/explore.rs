@@ -17,7 +17,7 @@ use rivven_cluster::time::Instant;
 use super::action::NODES_MAX;
 use super::limits::Limits;
 use super::process::{OUTPUTS_MAX, panic_on_endless_outputs};
-use super::world::{Node, RunningProcess};
+use super::world::{Node, RunningProcess, TimerKey};
 use super::{
     Action, ActionOf, Explored, FaultKind, Input, Protocol, Request, RequestId, Verdict, Violation, World,
     registers,
@@ -564,7 +564,7 @@ impl<P: Explorable> SmallWorld for State<P> {
             (node.clock.local_time(self.world.now_ns), &process.machine, process.timers.len())
                 .hash(&mut hasher);
             // Sequence numbers are left out: only the order of the timers matters.
-            for ((due, _sequence), input) in &process.timers {
+            for (TimerKey { due, .. }, input) in &process.timers {
                 (due, input).hash(&mut hasher);
             }
         }

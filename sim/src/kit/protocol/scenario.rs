@@ -38,6 +38,7 @@ pub const KINDS: &[FaultKind] = &[
 /// All data that determines a run of a protocol.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Scenario {
+    /// Always [`FORMAT_VERSION`].
     format: u64,
     /// Seed for everything that the other fields do not determine, such as delays, losses and requests.
     pub seed: u64,
@@ -71,11 +72,12 @@ impl Scenario {
         let setting = protocol.setting();
         setting.assert_valid();
         let scenario_seed = Seed::new(seed).child("protocol scenario", 0);
-        let node_count =
-            scenario_seed.stream("nodes", 0).between(*setting.nodes.start(), *setting.nodes.end() + 1);
-        let kinds: Vec<FaultKind> = KINDS.iter().copied().filter(|kind| protocol.survives(*kind)).collect();
-        let faults =
-            faults::bursts(scenario_seed.stream("faults", 0), &kinds, node_count, setting.faults_until);
+        let node_count_end = *setting.nodes.end() + 1; // exclusive
+        let node_count = scenario_seed.stream("nodes", 0).between(*setting.nodes.start(), node_count_end);
+        let tolerated_kinds: Vec<FaultKind> =
+            KINDS.iter().copied().filter(|kind| protocol.survives(*kind)).collect();
+        let fault_rng = scenario_seed.stream("faults", 0);
+        let faults = faults::bursts(fault_rng, &tolerated_kinds, node_count, setting.faults_until);
         Scenario { format: FORMAT_VERSION, seed, nodes: node_count, faults }
     }
 
@@ -110,12 +112,14 @@ impl Scenario {
         Seed::new(self.seed).child("protocol run", 0)
     }
 
+    /// Checks the nodes and faults against the setting of the protocol. The error describes the first invalid value.
     fn validate<P: Protocol>(&self, protocol: &P) -> Result<(), String> {
         let setting = protocol.setting();
         if !setting.nodes.contains(&self.nodes) {
             return Err(format!("it has {} nodes, but the protocol allows {:?}", self.nodes, setting.nodes));
         }
-        let mut ids = BTreeSet::new();
+        let latest_end_ms = setting.faults_until;
+        let mut seen_ids = BTreeSet::new();
         for Window { id, begins, ends, fault } in &self.faults {
             let kind = fault.kind();
             if !KINDS.contains(&kind) {
@@ -127,14 +131,15 @@ impl Scenario {
             if !fault.has_sound_sizes() {
                 return Err(format!("fault {id}: a number is outside its range"));
             }
-            if begins >= ends || *ends > setting.faults_until {
-                let latest_end_ms = setting.faults_until;
+            if begins >= ends || *ends > latest_end_ms {
                 return Err(format!(
                     "fault {id} lasts from {begins} to {ends} ms; it must end by {latest_end_ms} ms"
                 ));
             }
-            let is_unique = ids.insert(id);
-            if !is_unique || *id > u64::from(u32::MAX) {
+            let is_unique = seen_ids.insert(id);
+            // The ID is multiplied into the 64-bit key of a random stream, which must not overflow.
+            let is_too_large = *id > u64::from(u32::MAX);
+            if !is_unique || is_too_large {
                 return Err(format!("fault {id}: the ID is too large or not unique"));
             }
         }
@@ -154,12 +159,14 @@ impl Shrink for Scenario {
     }
 }
 
+/// Removes the node with the highest number, and the faults that name it. Returns `None` if it is the only node.
 fn without_last_node(scenario: &Scenario) -> Option<Scenario> {
     if scenario.nodes <= 1 {
         return None;
     }
+    let last_node = scenario.nodes;
     let mut smaller = scenario.clone();
     smaller.nodes -= 1;
-    smaller.faults.retain(|window| !window.fault.nodes().contains(&scenario.nodes));
+    smaller.faults.retain(|window| !window.fault.nodes().contains(&last_node));
     Some(smaller)
 }

@@ -1,4 +1,4 @@
-//! Sweeps seeds, shrinks a failing scenario, and finds the moment at which its violation became inevitable.
+//! Sweeps seeds, shrinks a failing scenario, and finds the time at which its violation became inevitable.
 
 use core::ops::{Range, RangeInclusive};
 use core::time::Duration;
@@ -19,7 +19,7 @@ use crate::kit::search::{COVERAGE_SEEDS_MIN, UNSHARDED, each_seed, processors};
 pub struct Seeds {
     /// Seeds of all shards.
     pub range: Range<u64>,
-    /// The shard to run (counted from 1), and the total number of shards.
+    /// The part of the range to run, as `(shard_number, shard_count)`. Shards are numbered from 1.
     pub shard: (u64, u64),
     /// Number of threads.
     pub jobs: usize,
@@ -28,17 +28,17 @@ pub struct Seeds {
 impl From<RangeInclusive<u64>> for Seeds {
     /// Selects all seeds of the range, with one thread per CPU.
     fn from(range: RangeInclusive<u64>) -> Seeds {
-        let jobs = processors();
-        Seeds { range: *range.start()..range.end().saturating_add(1), shard: UNSHARDED, jobs }
+        let end_exclusive = range.end().saturating_add(1);
+        Seeds { range: *range.start()..end_exclusive, shard: UNSHARDED, jobs: processors() }
     }
 }
 
 /// Combined result of many runs.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
-    /// Number of runs.
+    /// Number of seeds that were run.
     pub seeds: u64,
-    /// Simulated time of all runs.
+    /// Total simulated time of all runs.
     pub simulated: Duration,
     /// Number of requests that clients sent.
     pub requests: u64,
@@ -46,10 +46,10 @@ pub struct Summary {
     pub replies: u64,
     /// Number of runs in which the linearizability check gave up on a register.
     pub undecided: u64,
-    /// Effects of the faults.
+    /// How often each kind of fault had an effect.
     pub effects: Effects,
-    /// Number of times that each [mark](super::Action::Mark) was reached. A mark that the protocol lists is included
-    /// even if the number is 0.
+    /// Number of times that each [coverage mark](super::Action::Mark) was reached. A mark in [`Protocol::marks`] is
+    /// included even if no run reached it.
     pub marks: BTreeMap<&'static str, u64>,
     /// The failing seeds with their violations, in ascending order.
     pub violations: Vec<(u64, Violation)>,
@@ -93,14 +93,15 @@ pub fn sweep<P: Protocol + Sync>(
     on_run: impl Fn(&Scenario, &Report) -> bool + Sync,
 ) -> Summary {
     let Seeds { range, shard, jobs } = seeds.into();
-    let marks = protocol.marks().iter().map(|mark| (*mark, 0)).collect();
-    let summary = Mutex::new(Summary { marks, ..Summary::default() });
+    let zero_mark_counts = protocol.marks().iter().map(|mark| (*mark, 0)).collect();
+    let summary = Mutex::new(Summary { marks: zero_mark_counts, ..Summary::default() });
     each_seed(range, shard, jobs, |seed| {
         let scenario = Scenario::draw(protocol, seed);
         let report = run(protocol, &scenario, Trace::off());
         lock(&summary).add(seed, &report);
         on_run(&scenario, &report)
     });
+    // The mutex is not poisoned here, because the panic of a worker thread would have propagated.
     let mut summary = summary.into_inner().unwrap_or_default();
     summary.violations.sort_by_key(|(seed, _)| *seed);
     summary
@@ -117,18 +118,21 @@ pub fn shrink<P: Protocol>(
     let violation = run(protocol, scenario, Trace::off()).violation?;
     let rule = violation.rule.clone();
     let allowed_node_counts = protocol.setting().nodes;
-    let find_failure = |scenario: &Scenario| {
-        if !allowed_node_counts.contains(&scenario.nodes) {
+    let find_failure = |candidate: &Scenario| {
+        if !allowed_node_counts.contains(&candidate.nodes) {
             return None;
         }
-        let report = run(protocol, scenario, Trace::off());
-        let violation = report.violation?;
-        (violation.rule == rule).then_some((violation, report.simulated))
+        let report = run(protocol, candidate, Trace::off());
+        let violated_at = report.simulated;
+        match report.violation {
+            Some(violation) if violation.rule == rule => Some((violation, violated_at)),
+            Some(_) | None => None,
+        }
     };
     Some(shrink_any(scenario, violation, runs_max, &find_failure))
 }
 
-/// Finds the moment at which the violation of a scenario became inevitable.
+/// Finds the time at which the violation of a scenario became inevitable.
 ///
 /// It replays the scenario up to various points in time, and continues from each with different random choices. Returns
 /// `None` if `scenario` passes.
@@ -139,12 +143,14 @@ pub fn inevitable<P: Protocol + Sync>(
 ) -> Option<Answer> {
     let report = run(protocol, scenario, Trace::off());
     let rule = report.violation?.rule;
-    let violates = |at: Duration, attempt: u64| {
+    let violated_at = report.simulated;
+    let violates_after_reseed = |at: Duration, attempt: u64| {
+        // From `at` on, each attempt makes its random choices with a seed of its own.
         let seed = scenario.root_seed().child("other luck", attempt);
-        let report = run_with_reseed(protocol, scenario, Trace::off(), Some(Reseed { at, seed }));
-        report.violation.is_some_and(|violation| violation.rule == rule)
+        let replay_report = run_with_reseed(protocol, scenario, Trace::off(), Some(Reseed { at, seed }));
+        replay_report.violation.is_some_and(|violation| violation.rule == rule)
     };
-    Some(locate_cause(report.simulated, question, &violates))
+    Some(locate_cause(violated_at, question, &violates_after_reseed))
 }
 
 /// Returns the source code of a regression test for a failing scenario.
@@ -152,10 +158,13 @@ pub fn inevitable<P: Protocol + Sync>(
 /// The test calls a function `passes`, which you provide. It must run the scenario and assert that it has no violation.
 #[must_use]
 pub fn as_test(shrunk: &Shrunk<Scenario, Violation>) -> String {
-    let Violation { rule, what } = &shrunk.violation;
-    let rule = rule.to_lowercase().replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
+    let Violation { rule, what: description } = &shrunk.violation;
+    let rule_identifier =
+        rule.to_lowercase().replace(|character: char| !character.is_ascii_alphanumeric(), "_");
     let seed = shrunk.scenario.seed;
-    let what = what.replace('\n', " ");
-    let scenario = shrunk.scenario.to_line();
-    format!("/// {what}\n#[test]\nfn seed_{seed}_keeps_{rule}() {{\n    passes(r#\"{scenario}\"#);\n}}\n")
+    let doc_line = description.replace('\n', " ");
+    let json = shrunk.scenario.to_line();
+    format!(
+        "/// {doc_line}\n#[test]\nfn seed_{seed}_keeps_{rule_identifier}() {{\n    passes(r#\"{json}\"#);\n}}\n"
+    )
 }

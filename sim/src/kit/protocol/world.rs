@@ -36,7 +36,9 @@ pub trait Protocol: Clone {
     /// The reply to a client request.
     type Reply: Clone + Debug;
 
-    /// Enables the `explore` command if set to `Some(explore)`, which requires the protocol to be [`Explorable`](super::Explorable).
+    /// The function behind the `explore` command, which searches all orders of events. `None` disables the command.
+    ///
+    /// To enable it, implement [`Explorable`](super::Explorable) and set this to `Some(explore)`.
     const EXPLORE: Explorer<Self> = None;
 
     /// Creates the machine of a node, at its first start and after each crash.
@@ -45,8 +47,10 @@ pub trait Protocol: Clone {
     /// Translates an output of a node's machine into the actions that the simulator performs.
     fn actions(&mut self, node: u64, output: Output<Self>) -> Vec<ActionOf<Self>>;
 
-    /// Generates the next client request, and picks the node that receives it. Returns `None` to skip this request.
-    fn request(&self, _id: RequestId, _nodes: u64, _choices: &mut Stream) -> Option<(u64, Input<Self>)> {
+    /// Generates the next client request. Returns the number of the node that receives it, and the input for that node.
+    ///
+    /// Returns `None` to skip this request.
+    fn request(&self, _id: RequestId, _node_count: u64, _rng: &mut Stream) -> Option<(u64, Input<Self>)> {
         None
     }
 
@@ -93,7 +97,7 @@ pub trait Protocol: Clone {
         &[]
     }
 
-    /// Returns the number of nodes, the delays and the duration of the runs.
+    /// Returns the parameters of the runs: the number of nodes, the delays and the duration.
     fn setting(&self) -> Setting {
         Setting::default()
     }
@@ -103,11 +107,13 @@ pub trait Protocol: Clone {
 pub struct World<P: Protocol> {
     /// Time since the start of the run, in nanoseconds.
     pub(super) now_ns: u64,
+    /// Node `n` is at index `n - 1`.
     pub(super) nodes: Vec<Node<P>>,
+    /// The request with the ID `n` is at index `n - 1`.
     pub(super) requests: Vec<Request<P>>,
 }
 
-/// A running process.
+/// A read-only view of a running process, for the checks.
 pub struct Process<'a, M> {
     /// Number of the node, from 1.
     pub node: u64,
@@ -124,7 +130,7 @@ pub struct Request<P: Protocol> {
     pub input: Input<P>,
     /// Time at which the client sent the request, since the start of the run.
     pub called: Instant,
-    /// The arrival time of the first reply, since the start of the run, and that reply.
+    /// The first reply, as `(arrived_at, reply)`. The time is measured from the start of the run.
     pub reply: Option<(Instant, P::Reply)>,
 }
 
@@ -138,8 +144,11 @@ impl<P: Protocol> World<P> {
     /// Returns all running processes, including paused ones.
     pub fn processes(&self) -> impl Iterator<Item = Process<'_, P::Machine>> {
         (1..).zip(&self.nodes).filter_map(|(node_number, node)| {
-            let machine = &node.running_process.as_ref()?.machine;
-            Some(Process { node: node_number, machine, now: node.clock.local_time(self.now_ns) })
+            node.running_process.as_ref().map(|process| Process {
+                node: node_number,
+                machine: &process.machine,
+                now: node.clock.local_time(self.now_ns),
+            })
         })
     }
 
@@ -166,10 +175,9 @@ impl<P: Protocol> World<P> {
 
     /// Returns a request, or `None` if it was already answered. Only the first answer counts.
     pub(super) fn unanswered_request_mut(&mut self, id: RequestId) -> Option<&mut Request<P>> {
-        // Requests are numbered from 1.
-        let index = usize::try_from(id.0).ok().and_then(|id| id.checked_sub(1));
-        let Some(request) = index.and_then(|index| self.requests.get_mut(index)) else {
-            panic!("a node answers request {}, which no client has sent", id.0);
+        let RequestId(request_number) = id;
+        let Some(request) = zero_based(request_number).and_then(|index| self.requests.get_mut(index)) else {
+            panic!("a node answers request {request_number}, which no client has sent");
         };
         request.reply.is_none().then_some(request)
     }
@@ -178,7 +186,7 @@ impl<P: Protocol> World<P> {
     pub(super) fn assert_node_exists(&self, node_number: u64) {
         let node_count = self.nodes.len();
         assert!(
-            usize::try_from(node_number).is_ok_and(|node_number| (1..=node_count).contains(&node_number)),
+            zero_based(node_number).is_some_and(|index| index < node_count),
             "a message goes to node {node_number}, but there are {node_count} nodes"
         );
     }
@@ -189,29 +197,31 @@ impl<P: Protocol> World<P> {
 }
 
 fn index_of(node_number: u64) -> usize {
-    usize::try_from(node_number)
-        .ok()
-        .and_then(|node_number| node_number.checked_sub(1))
-        .expect("nodes are numbered from 1")
+    zero_based(node_number).expect("nodes are numbered from 1")
+}
+
+/// Converts a number that counts from 1 to an index. Returns `None` for 0.
+fn zero_based(number: u64) -> Option<usize> {
+    usize::try_from(number).ok()?.checked_sub(1)
 }
 
 /// The hardware of a node. It outlives the processes that run on it.
 pub(super) struct Node<P: Protocol> {
     /// `None` while the node is down.
     pub(super) running_process: Option<RunningProcess<P>>,
-    /// Number of processes that were started so far.
+    /// Number of processes that were started so far. It is also the `process_number` of the latest one.
     pub(super) process_count: u64,
     pub(super) disk: Disk<P::Record>,
     /// Time at which the last sync ends, in nanoseconds since the start of the run. Syncs end in the order in which
-    /// they began.
+    /// they began. It is 0 before the first sync.
     pub(super) last_sync_ends_at_ns: u64,
     /// Converts between the time of the world and that of the node.
     pub(super) clock: LocalClock,
-    /// Faults that keep the node down. A fault is identified by its index in the plan, here and below.
+    /// Faults that keep the node down, as indexes in the fault plan.
     pub(super) crash_faults: BTreeSet<usize>,
-    /// Loss of power that has begun, and waits for a write before it stops the node.
+    /// Index in the fault plan of a power loss that has begun, and waits for a write before it stops the node.
     pub(super) pending_power_loss: Option<usize>,
-    /// Fault that slows down syncs.
+    /// Index in the fault plan of the fault that slows down syncs.
     pub(super) slow_sync_fault: Option<usize>,
 }
 
@@ -229,12 +239,20 @@ impl<P: Protocol> Node<P> {
         }
     }
 
-    /// Starts a process. The seed of each process is derived from `seed`.
-    pub(super) fn start(&mut self, protocol: &P, node: u64, node_count: u64, now_ns: u64, seed: Seed) {
+    /// Starts a process, with a seed of its own that is derived from `run_seed`.
+    pub(super) fn start(
+        &mut self,
+        protocol: &P,
+        node_number: u64,
+        node_count: u64,
+        now_ns: u64,
+        run_seed: Seed,
+    ) {
         self.process_count += 1;
         self.clock.restart(now_ns);
-        let seed = seed.child("node", node).child("process", self.process_count);
-        let machine = protocol.start(&Start { node, nodes: node_count, records: self.disk.records(), seed });
+        let seed = run_seed.child("node", node_number).child("process", self.process_count);
+        let start = Start { node: node_number, nodes: node_count, records: self.disk.records(), seed };
+        let machine = protocol.start(&start);
         self.running_process = Some(RunningProcess::new(machine));
     }
 }
@@ -243,14 +261,22 @@ impl<P: Protocol> Node<P> {
 #[derive(Clone)]
 pub(super) struct RunningProcess<P: Protocol> {
     pub(super) machine: P::Machine,
-    /// Inputs of its timers, by due time on the clock of the process, and then by the order in which they were set.
-    pub(super) timers: SortedMap<(Instant, u64), Input<P>>,
+    /// The input that each pending timer delivers when it fires.
+    pub(super) timers: SortedMap<TimerKey, Input<P>>,
     /// Sequence number of the timer that was set last.
     pub(super) last_timer_sequence: u64,
     /// Time of the queued event for the next timer, in nanoseconds since the start of the run. `None` if none is queued.
     pub(super) timer_event_at_ns: Option<u64>,
     /// Events that wait until the process resumes. `None` if it is not paused.
     pub(super) events_while_paused: Option<Vec<NodeEvent<P>>>,
+}
+
+/// Orders timers by due time, and then by the order in which they were set.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) struct TimerKey {
+    /// Time on the clock of the process.
+    pub(super) due: Instant,
+    sequence: u64,
 }
 
 impl<P: Protocol> RunningProcess<P> {
@@ -271,7 +297,7 @@ impl<P: Protocol> RunningProcess<P> {
         }
     }
 
-    /// Ends any pause, and returns the events that have waited for that.
+    /// Ends any pause, and returns the events that arrived during it.
     pub(super) fn resume(&mut self) -> Vec<NodeEvent<P>> {
         self.events_while_paused.take().unwrap_or_default()
     }
@@ -279,28 +305,29 @@ impl<P: Protocol> RunningProcess<P> {
     /// Sets a timer. The process gets the input when its clock shows `due`.
     pub(super) fn set_timer(&mut self, due: Instant, input: Input<P>) {
         self.last_timer_sequence += 1;
-        self.timers.insert((due, self.last_timer_sequence), input);
+        self.timers.insert(TimerKey { due, sequence: self.last_timer_sequence }, input);
     }
 
     /// Returns the time on the clock of the process at which the next timer or the deadline of the machine is due.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let first_timer_at = self.timers.first_key_value().map(|((due, _), _)| *due);
+        let first_timer_at = self.timers.first_key_value().map(|(key, _)| key.due);
         [first_timer_at, self.machine.deadline()].into_iter().flatten().min()
     }
 
     /// Removes the first timer that is due at `now`, and returns its input.
     pub(super) fn take_due_timer(&mut self, now: Instant) -> Option<Input<P>> {
-        self.timers.pop_first_if(|(due, _), _| *due <= now).map(|(_, input)| input)
+        self.timers.pop_first_if(|key, _| key.due <= now).map(|(_, input)| input)
     }
 }
 
 /// An event for the process of a node.
 #[derive(Clone)]
 pub(super) enum NodeEvent<P: Protocol> {
-    /// A message or a request arrives.
+    /// A message or a request arrives. `tag` connects the arrival with its send in the timeline.
     Input { tag: MessageTag, input: Input<P> },
-    /// A sync of a process ends. It makes the first `record_count` records of the disk durable.
+    /// A sync of a process ends. It makes the first `record_count` records of the disk durable, and the
+    /// process then gets `input`.
     Synced { process_number: u64, record_count: usize, input: Input<P> },
-    /// The next timer of a process is due, unless the process has set an earlier or later one since.
+    /// The next timer of a process is due. The event is stale if `at_ns` differs from the `timer_event_at_ns` of the process.
     Timer { process_number: u64, at_ns: u64 },
 }

@@ -11,11 +11,11 @@ use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 
 thread_local! {
-    /// Simulated time in nanoseconds, if another scheduler than turmoil runs on this thread.
+    /// Simulated time that the scheduler of the `application` feature has set. `None` if turmoil provides the time.
     static SIMULATED_NANOS: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Sets the simulated time of this thread, in nanoseconds. turmoil's time no longer counts on it.
+/// Sets the simulated time of this thread, in nanoseconds. From then on, the thread ignores turmoil's time.
 #[cfg(feature = "application")]
 pub(crate) fn set_sim_nanos(now_ns: u64) {
     SIMULATED_NANOS.set(Some(now_ns));
@@ -23,15 +23,17 @@ pub(crate) fn set_sim_nanos(now_ns: u64) {
 
 /// Returns the simulated time since the start of the run, in nanoseconds. It is 0 outside of a simulation.
 pub(crate) fn sim_nanos() -> u64 {
-    SIMULATED_NANOS
-        .get()
-        .unwrap_or_else(|| saturating_u64(turmoil::sim_elapsed().unwrap_or_default().as_nanos()))
+    if let Some(now_ns) = SIMULATED_NANOS.get() {
+        return now_ns;
+    }
+    let elapsed = turmoil::sim_elapsed().unwrap_or(Duration::ZERO);
+    saturating_u64(elapsed.as_nanos())
 }
 
-/// Time on the wall clock when a run begins, in seconds after [`WALL_ORIGIN_UNIX`].
+/// Time on the wall clock when a run begins, in seconds after the Unix time [`WALL_ORIGIN_UNIX`] (2020-01-01).
 pub(crate) const WALL_START_SECONDS: u64 = 200_000_000;
 
-/// The wall clock of TLS and of quinn's tokens.
+/// The simulated wall clock, for the validity of TLS certificates and of quinn's address validation tokens.
 #[derive(Debug)]
 pub(crate) struct SimWall;
 

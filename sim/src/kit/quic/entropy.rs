@@ -2,8 +2,8 @@
 //!
 //! It is not enough that packets have the same times and sizes. If a late packet belongs to a connection that the
 //! receiver has forgotten, quinn removes its header protection with the wrong keys. The resulting bits decide whether
-//! quinn drops the packet at once or first passes it to the application. That is one more poll of one task, and it
-//! changes the order in which two other tasks run.
+//! quinn drops the packet at once or first passes it to the application. The second case polls a task once more, which
+//! changes the order in which other tasks run.
 //!
 //! A simulation runs on one thread, so the random stream is a thread-local. All other primitives come from ring.
 
@@ -19,6 +19,7 @@ use rustls::{Error, NamedGroup, PeerMisbehaved};
 use x25519_dalek::{X25519_BASEPOINT_BYTES, x25519};
 
 thread_local! {
+    /// `None` until a run seeds it.
     static RNG: RefCell<Option<Stream>> = const { RefCell::new(None) };
 }
 
@@ -46,8 +47,9 @@ struct SeededRandom;
 
 impl SecureRandom for SeededRandom {
     fn fill(&self, bytes: &mut [u8]) -> Result<(), GetRandomFailed> {
-        RNG.with_borrow_mut(|stream| {
-            stream.as_mut().ok_or(GetRandomFailed)?.fill(bytes);
+        RNG.with_borrow_mut(|rng| {
+            let Some(rng) = rng else { return Err(GetRandomFailed) };
+            rng.fill(bytes);
             Ok(())
         })
     }
@@ -61,8 +63,11 @@ impl SupportedKxGroup for SeededX25519 {
     fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
         let mut private_key = [0; 32];
         SeededRandom.fill(&mut private_key)?;
-        Ok(Box::new(KeyExchange { private_key, public_key: x25519(private_key, X25519_BASEPOINT_BYTES) }))
+        let public_key = x25519(private_key, X25519_BASEPOINT_BYTES);
+        Ok(Box::new(KeyExchange { private_key, public_key }))
     }
+
+    /// X25519 is an elliptic curve, not a finite-field Diffie-Hellman (FFDHE) group.
 
     fn ffdhe_group(&self) -> Option<FfdheGroup<'static>> {
         None
@@ -82,7 +87,8 @@ impl ActiveKeyExchange for KeyExchange {
     fn complete(self: Box<Self>, peer_public_key: &[u8]) -> Result<SharedSecret, Error> {
         let peer_public_key = <[u8; 32]>::try_from(peer_public_key)
             .map_err(|_| Error::from(PeerMisbehaved::InvalidKeyShare))?;
-        Ok(SharedSecret::from(&x25519(self.private_key, peer_public_key)[..]))
+        let shared_secret = x25519(self.private_key, peer_public_key);
+        Ok(SharedSecret::from(shared_secret.as_slice()))
     }
 
     fn ffdhe_group(&self) -> Option<FfdheGroup<'static>> {

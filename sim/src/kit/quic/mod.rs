@@ -11,9 +11,9 @@
 //! # fn main() -> turmoil::Result {
 //! let network = Network::new(7, ["server", "client"]).with_fault(0..5000, Fault::Loss { permille: 100 });
 //! let mut simulation = network.simulation().build();
-//! let server = network.clone();
+//! let server_network = network.clone();
 //! simulation.host("server", move || {
-//!     let network = server.clone();
+//!     let network = server_network.clone();
 //!     async move {
 //!         let endpoint = network.endpoint("server", 443).await?;
 //!         while let Some(incoming) = endpoint.accept().await {
@@ -25,11 +25,11 @@
 //!         Ok(())
 //!     }
 //! });
-//! let client = network.clone();
+//! let client_network = network.clone();
 //! simulation.client("client", async move {
-//!     let endpoint = client.endpoint("client", 0).await?;
-//!     let server = (turmoil::lookup("server"), 443).into();
-//!     let (mut request, mut reply) = endpoint.connect(server, "server")?.await?.open_bi().await?;
+//!     let endpoint = client_network.endpoint("client", 0).await?;
+//!     let address = (turmoil::lookup("server"), 443).into();
+//!     let (mut request, mut reply) = endpoint.connect(address, "server")?.await?.open_bi().await?;
 //!     request.write_all(b"hello").await?;
 //!     request.finish()?;
 //!     assert_eq!(reply.read_to_end(1024).await?, b"hello");
@@ -101,9 +101,10 @@ pub struct Network {
     datagram_network: DatagramNetwork,
     /// The faults, which begin and end as time advances.
     fault_plan: Arc<FaultPlan>,
+    /// How often each kind of fault had an effect.
     effects: Arc<Mutex<Effects>>,
     trace: Arc<Mutex<Trace>>,
-    /// Number of endpoints and client configurations so far. Each has its own random numbers.
+    /// Number of endpoint and client configurations so far. Each uses its number to select its own random stream.
     config_count: Arc<Mutex<u64>>,
     /// Seeds the random numbers of TLS when the first endpoint is opened.
     seed_tls_once: Arc<Once>,
@@ -123,10 +124,10 @@ impl Network {
         let hosts = hosts.into_iter().map(Into::into).collect::<Arc<[String]>>();
         let host_count = to_u64(hosts.len());
         assert!(host_count <= NODES_MAX_LARGE, "{host_count} hosts exceed the limit of {NODES_MAX_LARGE}");
-        let network_faults =
-            Arc::new(Mutex::new(NetworkFaults::new(seed.child("weather", 0), host_count, LATENCY_MICROS)));
+        let fault_seed = seed.child("weather", 0);
+        let network_faults = Arc::new(Mutex::new(NetworkFaults::new(fault_seed, host_count, LATENCY_MICROS)));
         let effects = Arc::default();
-        let trace = Arc::new(Mutex::new(Trace::new(None, None)));
+        let trace = Arc::new(Mutex::new(Trace::hash_only()));
         let datagram_network =
             DatagramNetwork::new(Arc::clone(&network_faults), Arc::clone(&effects), Arc::clone(&trace));
         let fault_plan = Arc::new(FaultPlan::new(network_faults, Arc::clone(&trace)));
@@ -143,7 +144,7 @@ impl Network {
         }
     }
 
-    /// Adds a fault that is active `during_ms` this range, in milliseconds since the start of the simulation.
+    /// Adds a fault that is active in the range `during_ms`, in milliseconds since the start of the simulation.
     ///
     /// # Panics
     ///
@@ -164,8 +165,10 @@ impl Network {
     /// Adds bursts of random faults, derived from the seed. All of them end by `until_ms` milliseconds after the start.
     #[must_use]
     pub fn with_random_faults(self, until_ms: u64) -> Network {
+        let node_count = self.host_count();
+        let initial_voter_count = node_count;
         let burst_plan =
-            faults::bursts::Plan::new(WorldKind::Turmoil, self.host_count(), self.host_count(), until_ms);
+            faults::bursts::Plan::new(WorldKind::Turmoil, node_count, initial_voter_count, until_ms);
         // This also draws kinds that do not affect datagrams, and discards them afterwards. A narrower set would change the
         // faults of every seed.
         let may_be_drawn = |kind: FaultKind| kind.is_of(WorldKind::Turmoil) && !kind.needs_segments();
@@ -181,7 +184,8 @@ impl Network {
     /// where they diverge.
     #[must_use]
     pub fn with_trace(self, writer: Box<dyn Write + Send>) -> Network {
-        *lock(&self.trace) = Trace::new(Some(writer), None);
+        let picture = None;
+        *lock(&self.trace) = Trace::new(Some(writer), picture);
         self
     }
 
@@ -210,16 +214,14 @@ impl Network {
     ///
     /// If it is called outside of a simulation.
     pub async fn endpoint(&self, host: &str, port: u16) -> io::Result<Endpoint> {
-        let host_number =
-            (1..).zip(&*self.hosts).find(|(_, name)| *name == host).map(|(host_number, _)| host_number);
-        let host_number = host_number.ok_or_else(|| {
+        let Some((host_number, _)) = (1..).zip(self.hosts.iter()).find(|(_, name)| *name == host) else {
             let reason = format!("{host} is not among the hosts of the network: {}", self.hosts.join(", "));
-            io::Error::new(io::ErrorKind::NotFound, reason)
-        })?;
+            return Err(io::Error::new(io::ErrorKind::NotFound, reason));
+        };
         let socket = self.socket(host, port)?;
-        let (server_config, client_config) = tls::self_signed_configs(self.seed, &self.hosts)?;
-        let server_config = self.server_config(server_config)?;
-        let client_config = self.client_config(client_config)?;
+        let (server_tls, client_tls) = tls::self_signed_configs(self.seed, &self.hosts)?;
+        let server_config = self.server_config(server_tls)?;
+        let client_config = self.client_config(client_tls)?;
         let endpoint_config = tls::endpoint_config(self.seed, host_number, self.next_config_number());
         let runtime = Arc::new(TokioRuntime);
         let mut endpoint =
@@ -258,18 +260,18 @@ impl Network {
         lock(&self.effects).clone()
     }
 
-    /// Opens a socket on the current turmoil host, whose name is `host`. An unknown host counts as a client.
+    /// Opens a socket on the current turmoil host, whose name is `host`.
+    ///
+    /// Faults treat a host that is not in `hosts` as [`Host::CLIENTS`].
     pub(crate) fn socket(&self, host: &str, port: u16) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        for (host_number, name) in (1..).zip(&*self.hosts) {
+        // The addresses are registered here, because turmoil resolves names only inside a running simulation.
+        for (host_number, name) in (1..).zip(self.hosts.iter()) {
             self.datagram_network.register_host(turmoil::lookup(name.as_str()), Host(host_number));
         }
         self.seed_tls_once.call_once(|| entropy::begin(self.seed));
-        Ok(Arc::new(LinkSocket::bind(
-            turmoil::lookup(host),
-            port,
-            self.datagram_network.clone(),
-            Arc::clone(&self.fault_plan),
-        )?))
+        let ip = turmoil::lookup(host);
+        let socket = LinkSocket::bind(ip, port, self.datagram_network.clone(), Arc::clone(&self.fault_plan))?;
+        Ok(Arc::new(socket))
     }
 
     fn host_count(&self) -> u64 {
@@ -283,7 +285,9 @@ impl Network {
     }
 }
 
-/// Checks that faults of this kind affect datagrams, and not whole messages, processes or disks.
+/// Returns whether faults of this kind affect datagrams, and not whole messages, processes or disks.
+///
+/// `Unreachable` is left out, because it cuts a node off from its clients, and this network treats every host as a node.
 fn affects_datagrams(kind: FaultKind) -> bool {
     kind.is_of_network() && kind.is_of(WorldKind::Turmoil) && kind != FaultKind::Unreachable
 }

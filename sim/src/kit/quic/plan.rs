@@ -27,7 +27,7 @@ struct Schedule {
 /// The start or the end of a fault.
 struct FaultChange {
     window: Window,
-    begins: bool,
+    is_start: bool,
 }
 
 impl FaultPlan {
@@ -35,23 +35,25 @@ impl FaultPlan {
         FaultPlan { network_faults, trace, schedule: Mutex::default() }
     }
 
-    /// Adds a fault that lasts from `begins_ms` to `ends_ms`, in milliseconds.
+    /// Adds a fault that lasts from `begins_ms` to `ends_ms` after the start of the run.
     pub(super) fn add(&self, begins_ms: u64, ends_ms: u64, fault: Fault) {
         let mut schedule = lock(&self.schedule);
         schedule.fault_count += 1;
         let window = Window { id: schedule.fault_count, begins: begins_ms, ends: ends_ms, fault };
-        schedule.queue.push(begins_ms, FaultChange { window: window.clone(), begins: true });
-        schedule.queue.push(ends_ms, FaultChange { window, begins: false });
+        schedule.queue.push(begins_ms, FaultChange { window: window.clone(), is_start: true });
+        schedule.queue.push(ends_ms, FaultChange { window, is_start: false });
     }
 
-    /// Starts and ends all faults that are due at `now_ns`, in nanoseconds.
+    /// Starts and ends all faults that are due at `now_ns`.
     pub(super) fn apply_due_changes(&self, now_ns: u64) {
         let mut schedule = lock(&self.schedule);
-        while schedule.queue.next_at().is_some_and(|at_ms| at_ms <= now_ns / MILLISECOND) {
-            let Some((at_ms, FaultChange { window, begins })) = schedule.queue.pop() else { return };
-            let record = Record::Fault { id: window.id, fault: &window.fault, begins };
+        let now_ms = now_ns / MILLISECOND;
+        while schedule.queue.next_at().is_some_and(|at_ms| at_ms <= now_ms)
+            && let Some((at_ms, FaultChange { window, is_start })) = schedule.queue.pop()
+        {
+            let record = Record::Fault { id: window.id, fault: &window.fault, begins: is_start };
             lock(&self.trace).record(at_ms * MILLISECOND, &record);
-            lock(&self.network_faults).set_active(&window, begins);
+            lock(&self.network_faults).set_active(&window, is_start);
         }
     }
 }

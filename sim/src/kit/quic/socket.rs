@@ -27,7 +27,9 @@ use crate::kit::faults::{Effects, Fate, Host, NetworkFaults};
 use crate::kit::runtime::MICROSECOND;
 use crate::kit::trace::{Record, Trace};
 
-/// First port that is tried for a socket that is bound to port 0.
+/// Binding this port selects a free one.
+const ANY_PORT: u16 = 0;
+/// First port that is tried for [`ANY_PORT`].
 const EPHEMERAL_PORT_MIN: u16 = 40_000;
 
 /// The network that all sockets of a run share: its faults, its trace, and the datagrams in flight.
@@ -42,7 +44,7 @@ pub(crate) struct DatagramNetwork {
 /// Addresses of the hosts and sockets, and the datagrams in flight to each socket.
 #[derive(Default)]
 struct SocketTable {
-    /// The host of each IP address. An unknown address counts as one of a client.
+    /// The host of each IP address. All other addresses belong to [`Host::CLIENTS`].
     hosts: SortedMap<IpAddr, Host>,
     bound_addresses: BTreeSet<SocketAddr>,
     mailboxes: SortedMap<SocketAddr, Mailbox>,
@@ -64,8 +66,8 @@ struct Mailbox {
 /// The position of a datagram in a mailbox.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 struct ArrivalOrder {
-    /// Time in nanoseconds.
     due_at_ns: u64,
+    /// Orders the datagrams that are due at the same time. It counts from 1.
     sequence: u64,
 }
 
@@ -114,7 +116,7 @@ impl DatagramNetwork {
         datagram: &[u8],
         mut on_delivery: impl FnMut(u64, &[u8]),
     ) {
-        let (source, destination) = {
+        let (from_host, to_host) = {
             let sockets = lock(&self.sockets);
             if sockets.is_muted {
                 return;
@@ -127,8 +129,8 @@ impl DatagramNetwork {
         let bytes_hash = xxh3_64(datagram);
         let now_ns = sim_nanos();
         let fate =
-            lock(&self.network_faults).fate(source, destination, length, now_ns, &mut lock(&self.effects));
-        let record = Record::Datagram { from: source, to: destination, length, bytes: bytes_hash, fate };
+            lock(&self.network_faults).fate(from_host, to_host, length, now_ns, &mut lock(&self.effects));
+        let record = Record::Datagram { from: from_host, to: to_host, length, bytes: bytes_hash, fate };
         lock(&self.trace).record(now_ns, &record);
         let Fate::Delivered { delay: delay_micros, again: duplicate_delay_micros, damage, .. } = fate else {
             return;
@@ -143,7 +145,7 @@ impl DatagramNetwork {
         on_delivery(delay_micros, &datagram);
     }
 
-    /// Puts a datagram into the mailbox of its destination, which can read it from the time `due_at_ns` on, in nanoseconds.
+    /// Puts a datagram into the mailbox of its destination, which can read it from `due_at_ns` on.
     pub(crate) fn deliver(&self, from: SocketAddr, to: SocketAddr, due_at_ns: u64, datagram: &[u8]) {
         let mut sockets = lock(&self.sockets);
         sockets.last_sequence += 1;
@@ -159,14 +161,16 @@ impl DatagramNetwork {
     #[cfg(feature = "application")]
     pub(crate) fn address_of(&self, host: Host) -> io::Result<IpAddr> {
         let sockets = lock(&self.sockets);
-        let entry = sockets.hosts.iter().find(|(_, candidate)| **candidate == host);
-        entry.map(|(ip, _)| *ip).ok_or(io::ErrorKind::AddrNotAvailable.into())
+        match sockets.hosts.iter().find(|(_, candidate)| **candidate == host) {
+            Some((ip, _)) => Ok(*ip),
+            None => Err(io::ErrorKind::AddrNotAvailable.into()),
+        }
     }
 
     fn bind(&self, ip: IpAddr, port: u16) -> io::Result<SocketAddr> {
         let mut sockets = lock(&self.sockets);
         let is_free = |port: &u16| !sockets.bound_addresses.contains(&SocketAddr::new(ip, *port));
-        let free_port = if port == 0 {
+        let free_port = if port == ANY_PORT {
             (EPHEMERAL_PORT_MIN..u16::MAX).find(is_free)
         } else {
             is_free(&port).then_some(port)
@@ -175,8 +179,8 @@ impl DatagramNetwork {
         sockets.bound_addresses.insert(address);
         // Datagrams that were due while no socket was bound to the address are lost.
         let mailbox = sockets.mailboxes.entry(address).or_default();
-        mailbox.in_flight =
-            mailbox.in_flight.split_off(&ArrivalOrder { due_at_ns: sim_nanos(), sequence: 0 });
+        let first_kept = ArrivalOrder { due_at_ns: sim_nanos(), sequence: u64::MIN };
+        mailbox.in_flight = mailbox.in_flight.split_off(&first_kept);
         Ok(address)
     }
 }
@@ -240,6 +244,7 @@ impl AsyncUdpSocket for SimSocket {
         }
         let Datagram { sender, bytes: datagram } =
             mailbox.in_flight.remove(&first_arrival).expect("it is the first");
+        // Each call returns one datagram. As in UDP, it is truncated if the buffer is too short.
         let length = datagram.len().min(bufs[0].len());
         bufs[0][..length].copy_from_slice(&datagram[..length]);
         meta[0] = RecvMeta { addr: sender, len: length, stride: length, ..RecvMeta::default() };
@@ -248,7 +253,7 @@ impl AsyncUdpSocket for SimSocket {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        // This is never a wildcard address. With one, gossip would ask the real operating system which addresses are its own.
+        // This is never a wildcard address, for which a node's gossip would ask the real operating system for its interfaces.
         Ok(self.address)
     }
 

@@ -1,7 +1,7 @@
-//! Draws protocols whose types this module does not know. Their world describes each event and each state in words.
+//! Draws the timeline of a user's protocol or application, whose types are not known here.
 //!
-//! The world also numbers the messages, so each arrow ends at the arrival of exactly the message that was sent. Times
-//! are in nanoseconds.
+//! The caller describes each event and each state as text. It also numbers the messages, so each arrow ends at the
+//! arrival of exactly the message that was sent.
 
 use super::node_view::{NodeView, Role};
 use super::picture::{Lane, MessageKey, Picture};
@@ -19,49 +19,47 @@ pub struct MessageId {
     pub to: Lane,
 }
 
+impl MessageId {
+    fn key(self) -> MessageKey {
+        MessageKey::new(self.from, self.to, self.number)
+    }
+}
+
 impl Picture {
-    /// Adds an event.
+    /// Adds an event that neither begins nor ends an arrow.
     pub fn event(&mut self, at_ns: u64, lane: Lane, kind: Kind, text: String) {
-        self.push_event(at_ns / MICROSECOND, lane, kind, truncate(text, EVENT_TEXT_BYTES_MAX));
+        self.push_truncated(at_ns, lane, kind, text);
     }
 
     /// Adds the sending of a message.
     ///
     /// Unless the message [arrives](Picture::arrives), it is drawn as lost, or as in flight at the end of the run.
     pub fn sends(&mut self, at_ns: u64, message: MessageId, text: String) {
-        let event_number = self.push_event(
-            at_ns / MICROSECOND,
-            message.from,
-            Kind::Sent,
-            truncate(text, EVENT_TEXT_BYTES_MAX),
-        );
-        self.begin_arrow(event_number, MessageKey::new(message.from, message.to, message.number));
+        let event_number = self.push_truncated(at_ns, message.from, Kind::Sent, text);
+        self.begin_arrow(event_number, message.key());
     }
 
-    /// Adds the arrival of a message. A second arrival is drawn as the arrival of a copy.
+    /// Adds the arrival of a message. A second arrival is drawn as a duplicate.
     pub fn arrives(&mut self, at_ns: u64, message: MessageId, text: String) {
-        let event_number = self.push_event(
-            at_ns / MICROSECOND,
-            message.to,
-            Kind::Arrived,
-            truncate(text, EVENT_TEXT_BYTES_MAX),
-        );
-        self.end_arrow(event_number, MessageKey::new(message.from, message.to, message.number));
+        let event_number = self.push_truncated(at_ns, message.to, Kind::Arrived, text);
+        self.end_arrow(event_number, message.key());
     }
 
     /// Adds the state of a running node, if it has changed.
     pub fn add_state(&mut self, at_ns: u64, node: u64, state: String) {
-        self.add_node_view(
-            at_ns,
-            node,
-            NodeView::text_only(Role::Running, truncate(state, EVENT_TEXT_BYTES_MAX)),
-        );
+        let node_view = NodeView::text_only(Role::Running, truncate(state, EVENT_TEXT_BYTES_MAX));
+        self.add_node_view(at_ns, node, node_view);
     }
 
     /// Adds the end of a node's process.
     pub fn add_process_end(&mut self, at_ns: u64, node: u64) {
         self.event(at_ns, Lane::Node(node), Kind::End, "the process ends".to_owned());
         self.add_node_view(at_ns, node, NodeView::text_only(Role::Down, "does not run".to_owned()));
+    }
+
+    /// Adds an event whose text is truncated to [`EVENT_TEXT_BYTES_MAX`], and returns its number.
+    fn push_truncated(&mut self, at_ns: u64, lane: Lane, kind: Kind, text: String) -> usize {
+        self.push_event(at_ns / MICROSECOND, lane, kind, truncate(text, EVENT_TEXT_BYTES_MAX))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The state of a node in the report. It is read after the node has returned all its outputs.
+//! The state of a node as the HTML timeline shows it. It is captured whenever the node has no more outputs.
 
 use core::fmt::Write;
 
@@ -8,7 +8,7 @@ use rivven_cluster::state_machine::StateMachine;
 
 /// Maximum number of partitions that are described. The others are only counted.
 const DESCRIBED_PARTITIONS_MAX: usize = 12;
-/// Value of a number that does not apply, as the scripts of the page expect it.
+/// Value of a number that does not apply to a node. The JavaScript of the timeline expects this value.
 const NOT_APPLICABLE: i64 = -1;
 
 /// Value of [`NodeView::leader`] if the node knows no leader.
@@ -27,7 +27,7 @@ pub enum Role {
     Candidate,
     /// The node is the leader.
     Leader,
-    /// The node runs a protocol whose roles are not known here.
+    /// The node runs a user's protocol or application, which has no Raft role.
     Running,
 }
 
@@ -38,7 +38,7 @@ pub struct NodeView {
     pub role: Role,
     /// Current term.
     pub term: i64,
-    /// ID of the leader that the node knows; 0 if it knows none.
+    /// ID of the Raft leader that the node knows; 0 if it knows none.
     pub leader: i64,
     /// Commit index.
     pub commit_index: i64,
@@ -73,7 +73,7 @@ impl NodeView {
         }
     }
 
-    /// Returns the state of a node in words. No number applies to it, so the page has no columns for them.
+    /// Returns a state that has only a role and a text. None of the numbers applies, so the timeline hides their columns.
     #[must_use]
     pub fn text_only(role: Role, text: String) -> NodeView {
         NodeView { role, leader: NOT_APPLICABLE, text, ..NodeView::down() }
@@ -83,7 +83,8 @@ impl NodeView {
     #[must_use]
     pub fn from_node<S: StateMachine>(node: &Node<S>) -> NodeView {
         let mut node_view = NodeView { text: String::new(), ..NodeView::down() };
-        match node.standing() {
+        let soft_state = node.standing();
+        match soft_state {
             None => node_view.text.push_str("belongs to no cluster yet"),
             Some(soft_state) => node_view.set_soft_state(soft_state),
         }
@@ -97,10 +98,11 @@ impl NodeView {
             let _ = write!(node_view.text, "; voters {}", voters.join(" "));
         }
         if let Some(swim) = node.gossip() {
-            let _ = write!(node_view.text, "; {} suspects", swim.suspicions());
+            let suspect_count = swim.suspicions();
+            let _ = write!(node_view.text, "; {suspect_count} suspects");
         }
-        if let Some(halt) = node.halted() {
-            let _ = write!(node_view.text, "; halted: {halt}");
+        if let Some(halt_reason) = node.halted() {
+            let _ = write!(node_view.text, "; halted: {halt_reason}");
         }
         node_view.add_replicas(node);
         node_view
@@ -117,6 +119,7 @@ impl NodeView {
         self.leader = soft_state.leader.map_or(NO_LEADER, |leader| saturating_i64(leader.value()));
     }
 
+    /// Appends a line of text for each replica, and sets the leader epoch and the high watermark from the first one.
     fn add_replicas<S: StateMachine>(&mut self, node: &Node<S>) {
         let Some(replicas) = node.replicas() else { return };
         let mut omitted_count = 0;
@@ -132,7 +135,8 @@ impl NodeView {
                 omitted_count += 1;
                 continue;
             }
-            let leader_prefix = if replica.leads().is_some() { "leads " } else { "" };
+            let is_leader = replica.leads().is_some();
+            let leader_prefix = if is_leader { "leads " } else { "" };
             let in_sync: Vec<String> = partition_metadata.in_sync.iter().map(ToString::to_string).collect();
             let _ = write!(
                 self.text,

@@ -1,4 +1,4 @@
-//! The contents of a picture: events in lanes, arrows between them, faults, and the states of nodes.
+//! A *picture* is the data of the HTML timeline: events in lanes, arrows between them, faults, and the states of nodes.
 
 use core::fmt::{self, Debug};
 use std::collections::VecDeque;
@@ -18,15 +18,20 @@ use crate::kit::faults::Fault;
 use crate::kit::record::Record;
 use crate::kit::runtime::MICROSECOND;
 
-/// A picture that a world draws and its caller reads.
+/// Stands in for the sender of a reply to a client, because the client's result does not name the node that has replied.
+const ANY_NODE: Lane = Lane::World;
+
+const MICROS_PER_SECOND: u64 = 1_000_000;
+
+/// A picture that a simulation draws and its caller reads.
 pub type SharedPicture = Arc<Mutex<Picture>>;
 
-/// Row of the picture. It shows the events of one node, one program, or the environment.
+/// Row of the picture. It shows the events of one node, one application or client, or the environment.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Lane {
     /// A node.
     Node(u64),
-    /// The application on a host, around its node.
+    /// The application code on the host with this number, as opposed to the node that it embeds.
     Application(u64),
     /// An external system that applications call.
     Resource(&'static str),
@@ -54,7 +59,7 @@ impl fmt::Display for Lane {
     }
 }
 
-/// An event. Events are numbered from the first one of the run, even if it is not kept.
+/// An event in a lane. Its *number* counts from the first event of the run, including the events that were dropped.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Event {
     pub(super) at_micros: u64,
@@ -77,14 +82,12 @@ pub(super) enum ArrowEnd {
 /// The arrow of a message.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Arrow {
-    /// Number of the event that sends the message.
     pub(super) send_event_number: usize,
-    /// Lane of the receiver.
     pub(super) receiver: Lane,
     pub(super) end: ArrowEnd,
 }
 
-/// A fault with its start and end, in microseconds.
+/// A fault, which is drawn as a band from its start to its end.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct FaultBand {
     /// ID of the fault in the plan.
@@ -99,15 +102,20 @@ pub(super) struct FaultBand {
     pub(super) text: String,
 }
 
-/// Identifies a message: its sender, its receiver, and a number, which is usually the hash of its bytes.
-///
-/// For requests of clients and their answers, the number identifies the request. The sender of such an answer is always
-/// [`Lane::World`], as a stand-in for whichever node has answered. Messages of [other protocols](super::in_words) have
-/// numbers of their own.
+/// The state of a node from a point in time on.
+#[derive(Clone, Debug)]
+pub(super) struct TimedNodeView {
+    pub(super) at_micros: u64,
+    pub(super) node_view: NodeView,
+}
+
+/// Matches the arrival of a message with its send.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct MessageKey {
     from: Lane,
     to: Lane,
+    /// Between nodes of a cluster, the hash of the bytes. For a client's request and its reply, the ID of the request.
+    /// For [other protocols](super::in_words), the number that the caller has assigned.
     number: u64,
 }
 
@@ -119,7 +127,7 @@ impl MessageKey {
 
 /// The picture of a run so far: the data of its HTML timeline.
 ///
-/// Public methods that add something take the simulated time `at` in nanoseconds. The picture stores and returns microseconds.
+/// It takes simulated times in nanoseconds, and stores them in microseconds.
 #[derive(Clone, Debug)]
 pub struct Picture {
     /// The latest events, at most `events_max`.
@@ -128,19 +136,19 @@ pub struct Picture {
     pub(super) first_event_number: usize,
     events_max: usize,
     pub(super) arrows: Vec<Arrow>,
-    /// For each message, the indexes in `arrows` of those that have not arrived, oldest first.
+    /// For each message, the indexes of its `arrows` that have no arrival yet, oldest first.
     open_arrows: SortedMap<MessageKey, VecDeque<usize>>,
-    /// For each message, the index in `arrows` of the last one that arrived. Further arrivals are duplicates of it.
+    /// For each message, the index of the arrow that arrived last. Further arrivals are duplicates of it.
     last_arrived_arrows: SortedMap<MessageKey, usize>,
     /// Client request that arrives with the next input.
     expected_request: Option<MessageKey>,
     pub(super) fault_bands: Vec<FaultBand>,
-    /// The states of each node, with the times in microseconds at which they began.
-    pub(super) node_views: SortedMap<Lane, Vec<(u64, NodeView)>>,
+    /// The states of each node, oldest first.
+    pub(super) node_views: SortedMap<Lane, Vec<TimedNodeView>>,
 }
 
 impl Picture {
-    /// Creates an empty picture that keeps the last `events_max` events.
+    /// Creates an empty picture that keeps the last `events_max` events, and at least one.
     #[must_use]
     pub fn new(events_max: usize) -> Picture {
         Picture {
@@ -162,25 +170,25 @@ impl Picture {
         self.first_event_number + self.events.len()
     }
 
-    /// Returns the time of the last event, in microseconds.
+    /// Returns the time of the last event in microseconds, or 0 if there is none.
     #[must_use]
     pub fn last_at(&self) -> u64 {
         self.events.back().map_or(0, |event| event.at_micros)
     }
 
-    /// Returns the events between two times as lines of text. Times are in microseconds.
+    /// Formats the events in `from_micros..to_micros`, each as one line of text.
     #[must_use]
     pub fn lines(&self, from_micros: u64, to_micros: u64) -> Vec<String> {
         let events = self.events.iter().filter(|event| (from_micros..to_micros).contains(&event.at_micros));
         let format_line = |event: &Event| {
-            let seconds = event.at_micros / 1_000_000;
-            let micros = event.at_micros % 1_000_000;
+            let seconds = event.at_micros / MICROS_PER_SECOND;
+            let micros = event.at_micros % MICROS_PER_SECOND;
             format!("{seconds:>4}.{micros:06} s  {:<9} {:<8} {}", event.lane, event.kind.name(), event.text)
         };
         events.map(format_line).collect()
     }
 
-    /// Adds a record of a trace. `at` is its simulated time in nanoseconds.
+    /// Adds a record of a trace.
     pub fn add_record(&mut self, at_ns: u64, record: &Record<'_>) {
         let at_micros = at_ns / MICROSECOND;
         match record {
@@ -195,12 +203,8 @@ impl Picture {
             }
             Record::Input { node, input, .. } => self.add_input(at_micros, *node, input),
             Record::Timeout { node, .. } => {
-                self.push_event(
-                    at_micros,
-                    Lane::Node(*node),
-                    Kind::Timeout,
-                    "a deadline has come".to_owned(),
-                );
+                let text = "a deadline has come".to_owned();
+                self.push_event(at_micros, Lane::Node(*node), Kind::Timeout, text);
             }
             Record::Output { node, output } => self.add_output(at_micros, *node, output),
             Record::Fault { id, fault, begins } => self.add_fault(at_micros, *id, fault, *begins),
@@ -214,8 +218,8 @@ impl Picture {
     /// Adds the state of a node that has returned all its outputs, if that state has changed.
     pub fn add_node_view(&mut self, at_ns: u64, node: u64, node_view: NodeView) {
         let node_views = self.node_views.entry(Lane::Node(node)).or_default();
-        if node_views.last().is_none_or(|(_, last_view)| *last_view != node_view) {
-            node_views.push((at_ns / MICROSECOND, node_view));
+        if node_views.last().is_none_or(|last| last.node_view != node_view) {
+            node_views.push(TimedNodeView { at_micros: at_ns / MICROSECOND, node_view });
         }
     }
 
@@ -249,20 +253,20 @@ impl Picture {
         self.expected_request = Some(MessageKey::new(Lane::Client(client), Lane::Node(node), request_id));
     }
 
-    /// Marks the last event, an output of a node, as the answer to this request.
+    /// Marks the last event, an output of a node, as the reply to this request.
     pub fn mark_last_event_as_reply(&mut self, client: u64, request_id: u64) {
         let event_count = self.events();
         if event_count > 0 {
-            let last_event = event_count - 1;
-            self.begin_arrow(last_event, MessageKey::new(Lane::World, Lane::Client(client), request_id));
+            let last_event_number = event_count - 1;
+            self.begin_arrow(last_event_number, MessageKey::new(ANY_NODE, Lane::Client(client), request_id));
         }
     }
 
-    /// Adds the result that the client gets. It ends an arrow if a node has answered.
+    /// Adds the result that the client gets. It ends an arrow if a node has replied.
     pub fn add_client_result(&mut self, at_ns: u64, client: u64, request_id: u64, result: &impl Debug) {
         let event_number =
             self.push_event(at_ns / MICROSECOND, Lane::Client(client), Kind::Arrived, words::brief(result));
-        self.end_arrow(event_number, MessageKey::new(Lane::World, Lane::Client(client), request_id));
+        self.end_arrow(event_number, MessageKey::new(ANY_NODE, Lane::Client(client), request_id));
     }
 
     fn add_input(&mut self, at_micros: u64, node: u64, input: &Input) {
@@ -290,6 +294,7 @@ impl Picture {
         let verb = if is_start { "begins" } else { "ends" };
         self.push_event(at_micros, Lane::World, Kind::Fault, format!("{fault} {verb}"));
         if is_start {
+            // A fault of a process, clock or disk has one target. Other faults may name any number of nodes.
             let nodes = match fault.target() {
                 Some(node) => vec![node],
                 None => fault.nodes(),
@@ -310,11 +315,10 @@ impl Picture {
         }
     }
 
-    /// Adds an event at a time in microseconds, and returns its number.
+    /// Adds an event, and returns its number.
     pub(super) fn push_event(&mut self, at_micros: u64, lane: Lane, kind: Kind, text: String) -> usize {
-        // Keep the events in order: the destructors of a host may not know the time, and then pass 0.
-        let at_micros =
-            self.events.back().map_or(at_micros, |last_event| last_event.at_micros.max(at_micros));
+        // Keep the events in order. A destructor that runs outside of the simulation sees the time 0.
+        let at_micros = at_micros.max(self.last_at());
         if self.events.len() == self.events_max {
             self.events.pop_front();
             self.first_event_number += 1;
@@ -328,7 +332,7 @@ impl Picture {
         self.arrows.push(Arrow { send_event_number, receiver: key.to, end: ArrowEnd::Open });
     }
 
-    /// Ends the oldest open arrow of this message. If there is none, adds a copy of the last one.
+    /// Ends the oldest open arrow of this message. If none is open, the arrival is a duplicate and gets its own arrow.
     pub(super) fn end_arrow(&mut self, arrival_event_number: usize, key: MessageKey) {
         if let Some(arrow_index) = self.open_arrows.get_mut(&key).and_then(VecDeque::pop_front) {
             self.arrows[arrow_index].end = ArrowEnd::Arrived(arrival_event_number);
@@ -337,8 +341,8 @@ impl Picture {
                 self.open_arrows.remove(&key);
             }
         } else if let Some(arrow_index) = self.last_arrived_arrows.get(&key) {
-            let copy = Arrow { end: ArrowEnd::Duplicated(arrival_event_number), ..self.arrows[*arrow_index] };
-            self.arrows.push(copy);
+            let original = self.arrows[*arrow_index];
+            self.arrows.push(Arrow { end: ArrowEnd::Duplicated(arrival_event_number), ..original });
         }
     }
 }
@@ -365,7 +369,8 @@ fn send_key(lane: Lane, output: &Output) -> Option<MessageKey> {
             Some(MessageKey::new(lane, node_lane(*to), xxh3_64(&codec::encode(message))))
         }
         Output::Gossip(swim::Output::Datagram { to, bytes }) => {
-            Some(MessageKey::new(lane, node_lane(to.id?), xxh3_64(bytes)))
+            // A datagram gets no arrow if its sender knows only the address of the receiver.
+            to.id.map(|receiver| MessageKey::new(lane, node_lane(receiver), xxh3_64(bytes)))
         }
         _ => None,
     }

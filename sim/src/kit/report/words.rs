@@ -5,10 +5,10 @@ use core::fmt::Debug;
 use rivven_cluster::node::{Input, Output};
 use rivven_cluster::swim;
 
-/// Maximum length of a text, in bytes.
+/// Length beyond which the text of an event is truncated.
 pub(super) const EVENT_TEXT_BYTES_MAX: usize = 400;
 
-/// Kind of an event. The page has a symbol for each.
+/// Kind of an event. The HTML timeline has a symbol for each.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Kind {
     /// A process starts.
@@ -32,7 +32,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Names of the kinds on the page, in the order of their numbers.
+    /// Names of the kinds in the timeline, in the order of [`Kind::index`].
     pub(super) const NAMES: [&'static str; 9] =
         ["start", "end", "input", "timeout", "output", "sent", "arrived", "outcome", "fault"];
 
@@ -61,17 +61,16 @@ pub fn brief(value: &impl Debug) -> String {
     truncate(format!("{value:?}"), EVENT_TEXT_BYTES_MAX)
 }
 
-/// Truncates a text to at most `bytes_max` bytes, between two characters.
+/// If a text is longer than `bytes_max`, truncates it at a character boundary and appends an ellipsis.
 pub(super) fn truncate(mut text: String, bytes_max: usize) -> String {
     if text.len() > bytes_max {
-        let end = (0..=bytes_max).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
-        text.truncate(end);
+        text.truncate(text.floor_char_boundary(bytes_max));
         text.push('…');
     }
     text
 }
 
-/// Describes an input of a node.
+/// Returns the kind and the text of the event for an input of a node.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all others are written down as they are")]
 pub(super) fn describe_input(input: &Input) -> (Kind, String) {
     match input {
@@ -87,7 +86,7 @@ pub(super) fn describe_input(input: &Input) -> (Kind, String) {
     }
 }
 
-/// Describes an output of a node.
+/// Returns the kind and the text of the event for an output of a node.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all others are written down as they are")]
 pub(super) fn describe_output(output: &Output) -> (Kind, String) {
     match output {
@@ -102,9 +101,11 @@ pub(super) fn describe_output(output: &Output) -> (Kind, String) {
 }
 
 fn describe_datagram(bytes: &[u8]) -> String {
-    let kind = swim::Kind::of_datagram(bytes);
-    let kind = kind.map_or_else(|| "datagram".to_owned(), |kind| format!("{kind:?}"));
-    format!("{kind}, {} bytes", bytes.len())
+    let length = bytes.len();
+    match swim::Kind::of_datagram(bytes) {
+        Some(message_type) => format!("{message_type:?}, {length} bytes"),
+        None => format!("datagram, {length} bytes"),
+    }
 }
 
 #[cfg(test)]

@@ -1,19 +1,20 @@
 //! Every random decision of a simulated world. Each kind of decision has its own random stream.
 //!
-//! [`Choices::draw_below`] draws from a stream that belongs to a kind of decision and a key: the delay on one path, or the
-//! effect of one fault on one path. So if a fault is removed from the plan, the others keep all their draws.
+//! A stream belongs to a kind of decision and a *key*. The key is a number that the caller chooses to identify the subject
+//! of the decision, such as a node, a fault, or a *path* (one direction between two hosts). So if a fault is removed from
+//! the plan, the other faults keep all their draws.
 //! This makes it possible to shrink plans, and to find out what would have happened without a fault.
 
 use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::sorted_map::SortedMap;
 
-/// A kind of decision.
+/// A kind of random decision.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Draw {
     /// Delay of a message on a path.
     Delay,
-    /// Effect of a fault. The key begins with the ID of the fault.
+    /// Effect of a fault. The key is derived from the ID of the fault.
     Fault,
     /// Duration of a write or a sync, and whether the power fails again soon after a restart.
     Disk,
@@ -21,18 +22,18 @@ pub enum Draw {
     SnapshotOrRead,
     /// Duration of a background job of a node, such as the search for a reassignment plan.
     Job,
-    /// Time of a power loss during a write, and what it leaves of that write.
+    /// Time of a power loss during a write, and which parts of that write survive.
     PowerLoss,
     /// Whether a node is descheduled after a step, and for how long.
     Stall,
-    /// Wait of a node, a link or a client before its next step, such as a retry.
+    /// Time that a node, a connection or a client waits before its next step, such as a retry.
     Wait,
     /// Duration of a call of a state machine that runs on its own thread.
     Execution,
 }
 
 impl Draw {
-    /// Returns the name of the random stream. Every seed depends on it, so it never changes.
+    /// Returns the name of the random stream. Changing a name would change the run of every seed.
     fn stream_name(self) -> &'static str {
         match self {
             Draw::Delay => "delay",
@@ -52,6 +53,7 @@ impl Draw {
 #[derive(Clone, Debug)]
 pub struct Choices {
     seed: Seed,
+    /// The streams that were used so far, by kind of decision and key.
     streams: SortedMap<(Draw, u64), Stream>,
 }
 
@@ -61,7 +63,7 @@ impl Choices {
         Choices { seed, streams: SortedMap::new() }
     }
 
-    /// Draws from `0..bound`.
+    /// Draws a number from `0..bound`, with the stream for this kind of decision and this key.
     ///
     /// # Panics
     ///
@@ -77,7 +79,7 @@ impl Choices {
     }
 }
 
-/// Draws an index from `0..bound`.
+/// Draws an index from `0..bound`. It is [`Stream::below`] for `usize`.
 ///
 /// # Panics
 ///

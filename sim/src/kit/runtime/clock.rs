@@ -3,17 +3,17 @@
 use rivven_cluster::primitives::saturating_u64;
 use rivven_cluster::time::Instant;
 
-/// Parts per million, the unit of drift.
-const MILLION: i128 = 1_000_000;
+/// Rate of a clock without drift, in parts per million of the rate of the world's clock.
+const NOMINAL_RATE_PPM: i128 = 1_000_000;
 
 /// Converts the time of the world, in nanoseconds, to the time of a node, and back.
+///
+/// Both times are known at the *anchor*, the last change of the drift or the offset. They advance linearly from there.
 #[derive(Clone, Copy, Debug)]
 pub struct LocalClock {
-    /// World time of the last change of the rate or the offset.
     anchor_world_nanos: u64,
-    /// Time on the node's clock at that moment, in nanoseconds.
     anchor_local_nanos: u64,
-    /// Drift: how much faster than the world's clock it runs, in parts per million.
+    /// How much faster than the world's clock the node's clock runs, in parts per million.
     drift_ppm: i64,
 }
 
@@ -25,25 +25,24 @@ impl LocalClock {
 
     /// Resets the clock to zero at `world_nanos`, for a new process. The drift stays, since the hardware is the same.
     pub fn restart(&mut self, world_nanos: u64) {
-        *self =
-            LocalClock { anchor_world_nanos: world_nanos, anchor_local_nanos: 0, drift_ppm: self.drift_ppm };
+        self.anchor_world_nanos = world_nanos;
+        self.anchor_local_nanos = 0;
     }
 
     /// Returns the time on the node's clock.
     pub fn local_time(&self, world_nanos: u64) -> Instant {
-        let elapsed_nanos = i128::from(world_nanos.saturating_sub(self.anchor_world_nanos));
-        let local_nanos = i128::from(self.anchor_local_nanos)
-            + elapsed_nanos * (MILLION + i128::from(self.drift_ppm)) / MILLION;
-        Instant::from_nanos(saturating_u64(local_nanos))
+        let world_elapsed_nanos = i128::from(world_nanos.saturating_sub(self.anchor_world_nanos));
+        let local_elapsed_nanos = world_elapsed_nanos * self.rate_ppm() / NOMINAL_RATE_PPM;
+        Instant::from_nanos(saturating_u64(i128::from(self.anchor_local_nanos) + local_elapsed_nanos))
     }
 
     /// Returns the earliest world time at which the node's clock shows `local_time`.
     pub fn world_nanos_at(&self, local_time: Instant) -> u64 {
-        let ahead_nanos = i128::from(local_time.as_nanos().saturating_sub(self.anchor_local_nanos));
-        let rate_ppm = MILLION + i128::from(self.drift_ppm);
-        // The division rounds up.
-        let elapsed_nanos = (ahead_nanos * MILLION + rate_ppm - 1) / rate_ppm;
-        self.anchor_world_nanos.saturating_add(saturating_u64(elapsed_nanos))
+        let local_elapsed_nanos = i128::from(local_time.as_nanos().saturating_sub(self.anchor_local_nanos));
+        let rate_ppm = self.rate_ppm();
+        // The division rounds up, so that a timer never fires early.
+        let world_elapsed_nanos = (local_elapsed_nanos * NOMINAL_RATE_PPM + rate_ppm - 1) / rate_ppm;
+        self.anchor_world_nanos.saturating_add(saturating_u64(world_elapsed_nanos))
     }
 
     /// Changes the drift from `world_nanos` on.
@@ -55,14 +54,14 @@ impl LocalClock {
         };
     }
 
-    /// Moves the clock ahead by this number of nanoseconds.
+    /// Moves the clock ahead by `ahead_nanos`, at the world time `world_nanos`.
     pub fn jump(&mut self, world_nanos: u64, ahead_nanos: u64) {
-        let local_nanos = self.local_time(world_nanos).as_nanos().saturating_add(ahead_nanos);
-        *self = LocalClock {
-            anchor_world_nanos: world_nanos,
-            anchor_local_nanos: local_nanos,
-            drift_ppm: self.drift_ppm,
-        };
+        self.anchor_local_nanos = self.local_time(world_nanos).as_nanos().saturating_add(ahead_nanos);
+        self.anchor_world_nanos = world_nanos;
+    }
+
+    fn rate_ppm(&self) -> i128 {
+        NOMINAL_RATE_PPM + i128::from(self.drift_ppm)
     }
 }
 

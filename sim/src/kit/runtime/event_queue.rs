@@ -3,18 +3,20 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// A queue of events. The heap only moves their times and indexes, not the events.
+/// A queue of events. The caller chooses the unit of time.
+///
+/// Events can be large, so they stay in `slots`, and the heap moves only their times and slot indexes.
 #[derive(Clone, Debug)]
 pub struct Queue<T> {
     heap: BinaryHeap<Reverse<HeapEntry>>,
     slots: Vec<Option<T>>,
-    /// Unused slots of `events`.
+    /// Indexes of the `slots` that are `None`.
     free_slots: Vec<usize>,
     /// Sequence number of the last event that was added.
     last_sequence: u64,
 }
 
-/// The position of an event in the order, and its slot.
+/// The slot of an event. Entries are ordered by time, and then by the order of insertion.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct HeapEntry {
     at: u64,
@@ -31,11 +33,13 @@ impl<T> Default for Queue<T> {
 impl<T> Queue<T> {
     /// Adds an event that happens at `at`.
     pub fn push(&mut self, at: u64, event: T) {
-        let slot = self.free_slots.pop().unwrap_or_else(|| {
-            self.slots.push(None);
+        let slot = if let Some(free_slot) = self.free_slots.pop() {
+            self.slots[free_slot] = Some(event);
+            free_slot
+        } else {
+            self.slots.push(Some(event));
             self.slots.len() - 1
-        });
-        self.slots[slot] = Some(event);
+        };
         self.last_sequence += 1;
         self.heap.push(Reverse(HeapEntry { at, sequence: self.last_sequence, slot }));
     }

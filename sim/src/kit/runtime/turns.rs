@@ -13,14 +13,19 @@ use rivven_cluster::rng::Stream;
 use crate::kit::runtime::choice::below;
 use crate::kit::runtime::panics::caught;
 
+/// Number of the thread that creates the [`Turns`]. The threads that it starts are numbered from 1.
+const MAIN_THREAD: u64 = 0;
+
 std::thread_local! {
-    /// Number of this thread among those that take turns. The first one is 0, as are threads that take no part.
-    static THREAD_NUMBER: Cell<u64> = const { Cell::new(0) };
+    /// Number of this thread among those that take turns.
+    static THREAD_NUMBER: Cell<u64> = const { Cell::new(MAIN_THREAD) };
 }
 
-/// Threads that take turns.
+/// A cooperative scheduler for threads. Only the thread that has the *turn* runs.
 #[derive(Clone)]
-pub struct Turns(Arc<Shared>);
+pub struct Turns {
+    shared: Arc<Shared>,
+}
 
 struct Shared {
     state: Mutex<State>,
@@ -29,14 +34,14 @@ struct Shared {
 
 struct State {
     rng: Stream,
-    /// The thread that runs.
+    /// The thread that has the turn.
     running_thread: u64,
     /// Threads that have not ended.
     live_threads: BTreeSet<u64>,
     /// Number of the thread that was started last.
     last_thread_number: u64,
-    /// Text of the first panic of a thread.
-    panic: Option<String>,
+    /// Message of the first panic of any started thread.
+    first_panic: Option<String>,
 }
 
 impl State {
@@ -44,8 +49,8 @@ impl State {
     fn switch_thread(&mut self) -> u64 {
         let index = below(&mut self.rng, self.live_threads.len());
         let next_thread = self.live_threads.iter().nth(index);
-        // The index is in range, because thread 0 never leaves the set.
-        self.running_thread = next_thread.copied().unwrap_or_default();
+        // The index is in range, because the main thread never leaves the set.
+        self.running_thread = next_thread.copied().unwrap_or(MAIN_THREAD);
         self.running_thread
     }
 }
@@ -54,16 +59,20 @@ impl Turns {
     /// Gives the first turn to the calling thread.
     #[must_use]
     pub fn new(rng: Stream) -> Turns {
-        THREAD_NUMBER.set(0);
-        let threads = BTreeSet::from([0]);
-        let state =
-            State { rng, running_thread: 0, live_threads: threads, last_thread_number: 0, panic: None };
-        Turns(Arc::new(Shared { state: Mutex::new(state), turn_changed: Condvar::new() }))
+        THREAD_NUMBER.set(MAIN_THREAD);
+        let state = State {
+            rng,
+            running_thread: MAIN_THREAD,
+            live_threads: BTreeSet::from([MAIN_THREAD]),
+            last_thread_number: MAIN_THREAD,
+            first_panic: None,
+        };
+        Turns { shared: Arc::new(Shared { state: Mutex::new(state), turn_changed: Condvar::new() }) }
     }
 
-    /// Offers the turn to the other threads. In one of three cases a random thread goes on.
+    /// Yields: with a probability of 1/3, a random thread gets the turn.
     pub fn pass(&self) {
-        let mut state = lock(&self.0.state);
+        let mut state = lock(&self.shared.state);
         let should_switch = state.live_threads.len() > 1 && state.rng.chance(1, 3);
         if !should_switch {
             return;
@@ -75,14 +84,14 @@ impl Turns {
         }
     }
 
-    /// Lets the other threads run until `is_done`, which they must bring about.
+    /// Lets the other threads run until `is_done` returns `true`. One of them must make it true.
     pub fn wait_until(&self, is_done: impl Fn() -> bool) {
         while !is_done() {
             assert!(
-                lock(&self.0.state).live_threads.len() > 1,
+                lock(&self.shared.state).live_threads.len() > 1,
                 "a thread waits for others, and there are none"
             );
-            let next_thread = lock(&self.0.state).switch_thread();
+            let next_thread = lock(&self.shared.state).switch_thread();
             if next_thread != THREAD_NUMBER.get() {
                 self.wait_for_turn();
             }
@@ -91,7 +100,7 @@ impl Turns {
 
     /// Waits until all other threads have ended.
     pub fn wait_for_all(&self) {
-        self.wait_until(|| lock(&self.0.state).live_threads.len() == 1);
+        self.wait_until(|| lock(&self.shared.state).live_threads.len() == 1);
     }
 
     /// Starts a thread. It gets its first turn later.
@@ -101,7 +110,7 @@ impl Turns {
     /// Panics if the system cannot start a thread.
     pub fn start(&self, work: impl FnOnce() + Send + 'static) {
         let thread_number = {
-            let mut state = lock(&self.0.state);
+            let mut state = lock(&self.shared.state);
             state.last_thread_number += 1;
             let thread_number = state.last_thread_number;
             state.live_threads.insert(thread_number);
@@ -111,29 +120,32 @@ impl Turns {
         let thread_main = move || {
             THREAD_NUMBER.set(thread_number);
             turns.wait_for_turn();
-            let panic = caught(work).err();
-            let mut state = lock(&turns.0.state);
-            if let Some(panic) = panic {
-                state.panic.get_or_insert(panic);
+            let result = caught(work);
+            let mut state = lock(&turns.shared.state);
+            if let Err(message) = result
+                && state.first_panic.is_none()
+            {
+                state.first_panic = Some(message);
             }
             state.live_threads.remove(&thread_number);
             state.switch_thread();
-            turns.0.turn_changed.notify_all();
+            turns.shared.turn_changed.notify_all();
         };
         std::thread::Builder::new().spawn(thread_main).expect("the system can start a thread");
     }
 
-    /// Returns the text of the first panic of a thread that was started.
+    /// Returns the message of the first panic of any started thread.
     #[must_use]
     pub fn panic(&self) -> Option<String> {
-        lock(&self.0.state).panic.clone()
+        lock(&self.shared.state).first_panic.clone()
     }
 
+    /// Wakes the thread that has the turn, and blocks until the calling thread gets it.
     fn wait_for_turn(&self) {
-        self.0.turn_changed.notify_all();
-        let mut state = lock(&self.0.state);
+        self.shared.turn_changed.notify_all();
+        let mut state = lock(&self.shared.state);
         while state.running_thread != THREAD_NUMBER.get() {
-            state = unpoisoned(self.0.turn_changed.wait(state));
+            state = unpoisoned(self.shared.turn_changed.wait(state));
         }
     }
 }

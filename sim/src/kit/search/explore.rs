@@ -22,11 +22,11 @@ pub trait SmallWorld: Clone {
     /// Returns all events that are possible now.
     fn events(&self) -> Vec<Self::Event>;
 
-    /// Carries out an event.
+    /// Applies an event.
     ///
     /// # Panics
     ///
-    /// If the event breaks a rule.
+    /// If the event violates an invariant.
     fn happen(&mut self, event: &Self::Event);
 
     /// Returns a hash of the state. Worlds with the same fingerprint behave the same from here on.
@@ -35,29 +35,34 @@ pub trait SmallWorld: Clone {
 
 /// Hashes a state for its fingerprint.
 ///
-/// States have many small parts. So each part is mixed in with one multiplication, whose halves are folded together, as
-/// in wyhash. XXH3, which is made for long inputs, took a fourth of the time of a search.
+/// A state consists of many small values. So each one is mixed in with one multiplication, and the two halves of the
+/// product are combined with XOR, as in wyhash. XXH3, which is made for long inputs, would take a quarter of a search's time.
 #[derive(Default)]
-pub struct Fingerprint(u64);
+pub struct Fingerprint {
+    hash: u64,
+}
 
 impl Fingerprint {
-    /// Digits of the square root of 2.
+    /// The fractional bits of the square root of 2. It keeps the product from being zero if the hash and the word are.
     const OFFSET: u64 = 0x6a09_e667_f3bc_c908;
-    /// Digits of the golden ratio.
+    /// The fractional bits of the golden ratio.
     const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
+    /// Rotation of the previous hash before it is combined with the product.
+    const ROTATION_BITS: u32 = 29;
 
     fn mix(&mut self, word: u64) {
-        let product = u128::from(self.0 ^ word ^ Self::OFFSET) * u128::from(Self::FACTOR);
+        let product = u128::from(self.hash ^ word ^ Self::OFFSET) * u128::from(Self::FACTOR);
         let low = product & u128::from(u64::MAX);
         let high = product >> 64;
-        self.0 = self.0.rotate_left(29) ^ u64::try_from(low ^ high).expect("the halves have 64 bits");
+        let folded_product = u64::try_from(low ^ high).expect("the halves have 64 bits");
+        self.hash = self.hash.rotate_left(Self::ROTATION_BITS) ^ folded_product;
     }
 }
 
 impl Hasher for Fingerprint {
     fn write(&mut self, bytes: &[u8]) {
-        let (words, tail) = bytes.as_chunks();
-        for word in words.iter() {
+        let (words, tail) = bytes.as_chunks::<8>();
+        for word in words {
             self.mix(u64::from_le_bytes(*word));
         }
         if !tail.is_empty() {
@@ -88,24 +93,30 @@ impl Hasher for Fingerprint {
     }
 
     fn finish(&self) -> u64 {
-        self.0
+        self.hash
     }
 }
 
 /// Result of a search.
 #[derive(Debug)]
 pub struct Explored<E> {
-    /// Number of different states.
+    /// Number of distinct states that were visited.
     pub states: u64,
     /// Number of events that were tried.
     pub steps: u64,
-    /// Whether these are all states that can be reached.
+    /// Whether the search has visited every reachable state.
     pub is_all: bool,
-    /// Shortest sequence of events found that breaks a rule, and the message of the rule.
+    /// The shortest counterexample that was found, as `(events, panic_message)`.
     pub violation: Option<(Vec<E>, String)>,
 }
 
-/// A state on the path to the current one.
+/// A sequence of events whose last one violates an invariant.
+struct Counterexample<E> {
+    events: Vec<E>,
+    panic_message: String,
+}
+
+/// An entry of the stack of the depth-first search: a state on the path to the current one.
 struct Frame<W: SmallWorld> {
     world: W,
     /// Events that have not been tried from this state.
@@ -119,13 +130,13 @@ impl<W: SmallWorld> Frame<W> {
     }
 }
 
-/// Tries all orders of events, until a rule is broken or `states_max` states were seen.
+/// Tries all orders of events, until an invariant is violated or `states_max` states were seen.
 #[must_use]
-pub fn explore<W: SmallWorld>(world: &W, states_max: u64) -> Explored<W::Event> {
-    let mut visited = BTreeSet::from([world.fingerprint()]);
+pub fn explore<W: SmallWorld>(initial_world: &W, states_max: u64) -> Explored<W::Event> {
+    let mut visited = BTreeSet::from([initial_world.fingerprint()]);
     let mut explored = Explored { states: 1, steps: 0, is_all: false, violation: None };
     let mut path: Vec<W::Event> = Vec::new();
-    let mut stack = vec![Frame::new(world.clone())];
+    let mut stack = vec![Frame::new(initial_world.clone())];
     while let Some(frame) = stack.last_mut() {
         let Some(event) = frame.untried_events.pop() else {
             stack.pop();
@@ -134,12 +145,14 @@ pub fn explore<W: SmallWorld>(world: &W, states_max: u64) -> Explored<W::Event> 
         };
         let mut next_world = frame.world.clone();
         explored.steps += 1;
-        if let Some(message) = try_event(&mut next_world, &event) {
+        if let Err(panic_message) = try_event(&mut next_world, &event) {
             path.push(event);
-            explored.violation = Some(shrink_path(world, path, message));
+            let shortest = shrink(initial_world, Counterexample { events: path, panic_message });
+            explored.violation = Some((shortest.events, shortest.panic_message));
             return explored;
         }
-        if visited.insert(next_world.fingerprint()) {
+        let is_new_state = visited.insert(next_world.fingerprint());
+        if is_new_state {
             explored.states += 1;
             if explored.states >= states_max {
                 return explored;
@@ -152,46 +165,45 @@ pub fn explore<W: SmallWorld>(world: &W, states_max: u64) -> Explored<W::Event> 
     explored
 }
 
-/// Carries out an event. Returns the message of the rule that it breaks, if any.
-fn try_event<W: SmallWorld>(world: &mut W, event: &W::Event) -> Option<String> {
-    caught(|| world.happen(event)).err()
+/// Applies an event. Fails with the panic message if the event violates an invariant.
+fn try_event<W: SmallWorld>(world: &mut W, event: &W::Event) -> Result<(), String> {
+    caught(|| world.happen(event))
 }
 
-/// Removes events one by one, as long as a rule is still broken.
-fn shrink_path<W: SmallWorld>(
-    world: &W,
-    mut path: Vec<W::Event>,
-    mut message: String,
-) -> (Vec<W::Event>, String) {
+/// Removes events one by one, as long as an invariant is still violated.
+fn shrink<W: SmallWorld>(
+    initial_world: &W,
+    mut shortest: Counterexample<W::Event>,
+) -> Counterexample<W::Event> {
     let mut index = 0;
-    while index < path.len() {
-        let mut shorter_path = path.clone();
-        shorter_path.remove(index);
-        match replay(world, &shorter_path) {
-            Some((event_count, new_message)) => {
-                shorter_path.truncate(event_count);
-                path = shorter_path;
-                message = new_message;
+    while index < shortest.events.len() {
+        let mut events = shortest.events.clone();
+        events.remove(index);
+        match replay(initial_world, events) {
+            Some(shorter) => {
+                shortest = shorter;
                 // Events that were needed before may be unnecessary after this removal.
                 index = 0;
             }
             None => index += 1,
         }
     }
-    (path, message)
+    shortest
 }
 
-/// Replays events. Returns the number of events up to a violation, and its message.
+/// Replays events, and returns those up to the first violation.
 ///
-/// Returns `None` if one of the events is not possible, or no rule is broken.
-fn replay<W: SmallWorld>(world: &W, path: &[W::Event]) -> Option<(usize, String)> {
-    let mut world = world.clone();
-    for (index, event) in path.iter().enumerate() {
-        if !world.events().contains(event) {
+/// Returns `None` if one of the events is not possible, or no invariant is violated.
+fn replay<W: SmallWorld>(initial_world: &W, mut events: Vec<W::Event>) -> Option<Counterexample<W::Event>> {
+    let mut world = initial_world.clone();
+    for (index, event) in events.iter().enumerate() {
+        let is_possible = world.events().contains(event);
+        if !is_possible {
             return None;
         }
-        if let Some(message) = try_event(&mut world, event) {
-            return Some((index + 1, message));
+        if let Err(panic_message) = try_event(&mut world, event) {
+            events.truncate(index + 1);
+            return Some(Counterexample { events, panic_message });
         }
     }
     None

@@ -40,8 +40,13 @@ pub const SUBDIVISION_COUNT: u32 = 4;
 /// Width of the plot in characters.
 const PLOT_WIDTH: u64 = 50;
 
-/// Maximum number of events that are described.
+/// Maximum number of events that the text of a result lists.
 const LISTED_EVENTS_MAX: usize = 40;
+
+/// A rise is significant if it exceeds this many standard deviations.
+///
+/// A search compares about thirty pairs of samples, so a lower threshold would find rises where there are none.
+const Z_SCORE_THRESHOLD: u128 = 3;
 
 /// Parameters of the search.
 #[derive(Clone, Debug)]
@@ -50,11 +55,11 @@ pub struct Question {
     pub intervals: u32,
     /// Maximum number of times that the interval with the steepest rise is divided into [`SUBDIVISION_COUNT`] parts.
     pub cuts: u32,
-    /// Number of runs for each time.
+    /// Number of runs for each sampled time, each with different random choices.
     pub draws: u64,
     /// Number of runs in parallel.
     pub jobs: usize,
-    /// Invariants of a cluster that are not checked.
+    /// Invariants that the replays of a cluster do not check. Other protocols do not use this field.
     pub ignored: BTreeSet<Rule>,
 }
 
@@ -79,13 +84,10 @@ impl Args for Question {
 
 impl FromArgMatches for Question {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Question, clap::Error> {
-        let intervals = argument_value(matches, "times");
-        let cuts = argument_value(matches, "cuts");
-        let draws = argument_value(matches, "draws");
         Ok(Question {
-            intervals,
-            cuts,
-            draws,
+            intervals: argument_value(matches, "times"),
+            cuts: argument_value(matches, "cuts"),
+            draws: argument_value(matches, "draws"),
             jobs: argument_value(matches, "jobs"),
             ignored: BTreeSet::new(),
         })
@@ -97,47 +99,49 @@ impl FromArgMatches for Question {
     }
 }
 
-/// Number of runs that break the rule when their random draws change at this time.
+/// The result of all runs whose random choices change at the same time.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Sample {
-    /// Time from which the draws differ.
+    /// Time from which the random choices differ from those of the original run.
     pub at: Duration,
-    /// Number of failing runs.
+    /// Number of runs that violate the invariant.
     pub failed: u64,
 }
 
 /// Result of the search.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// Failing runs for each time, in the order of time.
+    /// All samples, in the order of time.
     pub shares: Vec<Sample>,
-    /// The steepest rise: the two neighbouring times between which the share rises most. `None` if no rise exceeds chance.
+    /// The samples before and after the steepest rise of the share of failing runs. `None` if no rise is significant.
     ///
-    /// They were neighbours when the step was found. Later divisions may have added times between them.
+    /// They were adjacent when the rise was found. A later division may have added samples between them.
     pub step: Option<(Sample, Sample)>,
-    /// Number of runs for each time.
-    pub draws: u64,
+    /// Number of runs in each sample.
+    pub runs_per_sample: u64,
 }
 
-/// Replays any kind of failing run with other random draws from a series of times on.
+/// Finds the interval in which the violation at `violated_at` became inevitable.
 ///
-/// The run breaks a rule at the time `violated_at`. `violates` gets a time and the number of the attempt, which decides the draws
-/// from that time on. It replays the run with them, and returns whether the run breaks the same rule.
+/// `violates(at, attempt)` replays the failing run up to `at`, and continues with random choices that depend on `attempt`.
+/// It returns whether that run violates the same invariant.
 #[must_use]
 pub fn locate_cause(
     violated_at: Duration,
     question: &Question,
     violates: &(impl Fn(Duration, u64) -> bool + Sync),
 ) -> Answer {
-    let times = (0..=question.intervals).map(|index| violated_at * index / question.intervals.max(1));
-    let mut samples = count_failures(&times.collect::<Vec<_>>(), question, violates);
+    let interval_count = question.intervals.max(1);
+    let initial_times: Vec<Duration> =
+        (0..=question.intervals).map(|index| violated_at * index / interval_count).collect();
+    let mut samples = take_samples(&initial_times, question, violates);
     let mut steepest_rise = find_steepest_rise(&samples, question.draws);
     for _ in 0..question.cuts {
         let Some((before, after)) = steepest_rise else { break };
         let width = after.at - before.at;
-        let times: Vec<Duration> =
+        let inner_times: Vec<Duration> =
             (1..SUBDIVISION_COUNT).map(|index| before.at + width * index / SUBDIVISION_COUNT).collect();
-        let inner_samples = count_failures(&times, question, violates);
+        let inner_samples = take_samples(&inner_times, question, violates);
         let subdivided_samples: Vec<Sample> = [&[before], &inner_samples[..], &[after]].concat();
         samples.extend(inner_samples);
         match find_steepest_rise(&subdivided_samples, question.draws) {
@@ -148,20 +152,21 @@ pub fn locate_cause(
     }
     samples.sort_by_key(|sample| sample.at);
     samples.dedup_by_key(|sample| sample.at);
-    Answer { shares: samples, step: steepest_rise, draws: question.draws }
+    Answer { shares: samples, step: steepest_rise, runs_per_sample: question.draws }
 }
 
 impl Answer {
-    /// Formats the result: a plot of the shares, and the events at the steepest rise. `picture` has the events of the
-    /// run.
+    /// Formats the result: a plot of the share of failing runs, and the events at the steepest rise.
+    ///
+    /// `picture` has the events of the original run.
     #[must_use]
     pub fn to_text(&self, picture: &Picture) -> String {
-        let draws = self.draws;
+        let run_count = self.runs_per_sample;
         let mut text = format!(
-            "share of {draws} runs that violate the same invariant if the random choices change from this time on:\n"
+            "share of {run_count} runs that violate the same invariant if the random choices change from this time on:\n"
         );
         for sample in &self.shares {
-            let bar = "█".repeat(to_usize(sample.failed * PLOT_WIDTH / draws.max(1)));
+            let bar = "█".repeat(to_usize(sample.failed * PLOT_WIDTH / run_count.max(1)));
             let seconds = sample.at.as_secs_f64();
             let percent = self.failure_percent(*sample);
             let _ = writeln!(text, "{seconds:>12.6} s {percent:>4} %  {bar}");
@@ -197,32 +202,36 @@ impl Answer {
     }
 
     fn failure_percent(&self, sample: Sample) -> u64 {
-        sample.failed * 100 / self.draws.max(1)
+        sample.failed * 100 / self.runs_per_sample.max(1)
     }
 }
 
-/// Returns the neighbours between which the share rises most, if by more than chance. Of equal rises, the first counts.
-fn find_steepest_rise(samples: &[Sample], runs_per_time: u64) -> Option<(Sample, Sample)> {
-    let neighbours = samples.windows(2).map(|pair| (pair[0], pair[1]));
-    let rise = |(before, after): &(Sample, Sample)| after.failed.saturating_sub(before.failed);
-    // Of equal elements, `max_by_key` returns the last.
-    let (before, after) = neighbours.rev().max_by_key(rise)?;
-    is_significant_rise(before, after, runs_per_time).then_some((before, after))
+/// Returns the adjacent samples with the largest rise, if it is significant. Of equal rises, the earliest counts.
+fn find_steepest_rise(samples: &[Sample], runs_per_sample: u64) -> Option<(Sample, Sample)> {
+    // Of equal elements, `max_by_key` returns the last, so the pairs are reversed.
+    let &[before, after] =
+        samples.array_windows().rev().max_by_key(|[before, after]| rise(*before, *after))?;
+    is_significant_rise(before, after, runs_per_sample).then_some((before, after))
 }
 
-/// Checks that a rise is larger than chance: more than three standard deviations of the difference between two samples
-/// with the same share. About thirty pairs are compared, so a lower limit would find steps where there are none.
-fn is_significant_rise(before: Sample, after: Sample, runs_per_time: u64) -> bool {
-    let rise = u128::from(after.failed.saturating_sub(before.failed));
+/// Returns how many more runs fail in `after` than in `before`, or 0 if fewer fail.
+fn rise(before: Sample, after: Sample) -> u64 {
+    after.failed.saturating_sub(before.failed)
+}
+
+/// Checks with a two-proportion z-test that a rise is larger than chance.
+fn is_significant_rise(before: Sample, after: Sample, runs_per_sample: u64) -> bool {
+    let rise = u128::from(rise(before, after));
+    let total_runs = 2 * u128::from(runs_per_sample);
     let failed_runs = u128::from(before.failed + after.failed);
-    let total_runs = 2 * u128::from(runs_per_time);
-    // A two-proportion z-test. With the pooled share p = failed_runs / total_runs, z² = rise² / (total_runs * p * (1 - p)).
-    // This is z² > 3², multiplied out so that it needs only integers.
-    rise * rise * total_runs > 9 * failed_runs * total_runs.saturating_sub(failed_runs)
+    let passed_runs = total_runs.saturating_sub(failed_runs);
+    // With the pooled share p = failed_runs / total_runs, z² = rise² / (total_runs * p * (1 - p)).
+    // This is z² > threshold², multiplied out so that it needs only integers.
+    rise.pow(2) * total_runs > Z_SCORE_THRESHOLD.pow(2) * failed_runs * passed_runs
 }
 
 /// Counts the failing runs for each time, with several runs in parallel.
-fn count_failures(
+fn take_samples(
     times: &[Duration],
     question: &Question,
     violates: &(impl Fn(Duration, u64) -> bool + Sync),
@@ -238,9 +247,11 @@ fn count_failures(
         }
         true
     });
-    let to_share =
-        |(at, failure_count): (&Duration, AtomicU64)| Sample { at: *at, failed: failure_count.into_inner() };
-    times.iter().zip(failure_counts).map(to_share).collect()
+    let mut samples = Vec::new();
+    for (at, count) in times.iter().zip(failure_counts) {
+        samples.push(Sample { at: *at, failed: count.into_inner() });
+    }
+    samples
 }
 
 #[cfg(test)]

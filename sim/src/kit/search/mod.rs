@@ -14,23 +14,26 @@ use rivven_cluster::primitives::lock;
 /// Minimum number of seeds at which a sweep must cover every kind of fault and every coverage mark.
 pub const COVERAGE_SEEDS_MIN: u64 = 800;
 
-/// The shard that has all seeds: the first of one.
+/// The `(shard_number, shard_count)` that selects all seeds: shard 1 of 1.
 #[doc(hidden)]
 pub const UNSHARDED: (u64, u64) = (1, 1);
 
-/// Calls `work` for each seed of a shard (the i-th of n), on `jobs` threads. Stops when `work` returns `false`.
-pub fn each_seed(seeds: Range<u64>, shard: (u64, u64), jobs: usize, work: impl Fn(u64) -> bool + Sync) {
+/// Calls `run_seed` for each seed of a shard, on `jobs` threads. Stops when `run_seed` returns `false`.
+///
+/// `shard` is `(shard_number, shard_count)`, and shards are numbered from 1.
+pub fn each_seed(seeds: Range<u64>, shard: (u64, u64), jobs: usize, run_seed: impl Fn(u64) -> bool + Sync) {
     let (shard_number, shard_count) = shard;
-    let seeds = Mutex::new(seeds);
+    let remaining_seeds = Mutex::new(seeds);
     let should_stop = AtomicBool::new(false);
     let worker = || {
         while !should_stop.load(Ordering::Relaxed) {
-            let Some(seed) = lock(&seeds).next() else { return };
+            let Some(seed) = lock(&remaining_seeds).next() else { return };
+            // The last shard, whose number is `shard_count`, gets the seeds with the remainder 0.
             let is_in_shard = seed % shard_count == shard_number % shard_count;
             if !is_in_shard {
                 continue;
             }
-            let should_continue = work(seed);
+            let should_continue = run_seed(seed);
             if !should_continue {
                 should_stop.store(true, Ordering::Relaxed);
             }
@@ -43,11 +46,11 @@ pub fn each_seed(seeds: Range<u64>, shard: (u64, u64), jobs: usize, work: impl F
     });
 }
 
-/// Parses the number of a shard and the number of all shards, as in `1/4`.
+/// Parses a text such as `1/4` into `(shard_number, shard_count)`.
 ///
 /// # Errors
 ///
-/// A message for the user.
+/// A message for the user, if the text has another form or the shard does not exist.
 pub fn parse_shard(text: &str) -> Result<(u64, u64), String> {
     if let Some((shard_number, shard_count)) = text.split_once('/')
         && let Ok(shard_number) = shard_number.parse::<u64>()
@@ -59,7 +62,7 @@ pub fn parse_shard(text: &str) -> Result<(u64, u64), String> {
     Err(format!("{text:?} is no part: say 1/4 for the first of four"))
 }
 
-/// Returns the number of CPUs, which is the default number of runs in parallel.
+/// Returns the number of CPUs, or 1 if it is unknown. It is the default number of runs in parallel.
 pub fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }

@@ -25,7 +25,9 @@ pub struct Shrunk<S, V> {
 
 /// A scenario that can be shrunk.
 pub trait Shrink: Clone + PartialEq + 'static {
-    /// Reductions other than removing faults. Each is repeated as long as the same invariant is violated.
+    /// Ways to make a scenario smaller, other than removing faults. Each returns `None` if it does not apply.
+    ///
+    /// A reduction is repeated as long as the same invariant is violated.
     const REDUCTIONS: &'static [fn(&Self) -> Option<Self>];
 
     /// Returns the fault plan.
@@ -34,7 +36,9 @@ pub trait Shrink: Clone + PartialEq + 'static {
     /// Returns a mutable reference to the fault plan.
     fn faults_mut(&mut self) -> &mut Vec<Window>;
 
-    /// Returns `true` if the protocol is expected to tolerate the faults. Only faults that destroy data have a budget.
+    /// Returns whether the protocol is expected to tolerate the faults.
+    ///
+    /// For example, a cluster with fewer nodes may no longer tolerate the same number of wiped disks.
     fn is_within_fault_budget(&self) -> bool {
         true
     }
@@ -47,7 +51,7 @@ pub fn shrink_any<S: Shrink, V>(
     scenario: &S,
     violation: V,
     runs_max: u64,
-    find_failure: &dyn Fn(&S) -> Option<(V, Duration)>,
+    find_failure: &dyn Fn(&S) -> RunResult<V>,
 ) -> Shrunk<S, V> {
     let run_all = |scenarios: &[S]| scenarios.iter().map(find_failure).collect();
     let always_continue = |_: &Shrunk<S, V>| true;
@@ -55,10 +59,10 @@ pub fn shrink_any<S: Shrink, V>(
         .shrink(scenario, violation)
 }
 
-/// The violation of a run and its simulated time, if the run has failed.
+/// `Some((violation, violated_at))` if a run has violated the invariant in question, with the simulated time.
 type RunResult<V> = Option<(V, Duration)>;
 
-/// The budget and the callbacks of a search.
+/// The limits and the callbacks of a search.
 pub(crate) struct Shrinker<'a, S, V> {
     pub(crate) runs_max: u64,
     /// Number of scenarios that are tried at once. The first one that fails counts, so the result does not depend on this number.
@@ -71,26 +75,29 @@ pub(crate) struct Shrinker<'a, S, V> {
 
 impl<S: Shrink, V> Shrinker<'_, S, V> {
     pub(crate) fn shrink(mut self, scenario: &S, violation: V) -> Shrunk<S, V> {
+        // The caller's run, which has found the violation, counts as the first.
         let mut best = Shrunk { scenario: scenario.clone(), violation, runs: 1 };
         let should_continue = (self.on_progress)(&best);
-        if should_continue {
-            self.remove_faults_after_violation(&mut best);
-            self.remove_fault_groups(&mut best);
-            self.apply_while_failing(&mut best, S::REDUCTIONS.len(), &|scenario, index| {
-                S::REDUCTIONS[index](scenario)
-            });
-            let fault_count = best.scenario.faults().len();
-            self.apply_while_failing(&mut best, fault_count, &with_halved_fault);
-            self.remove_fault_groups(&mut best);
+        if !should_continue {
+            return best;
         }
+        self.remove_faults_after_violation(&mut best);
+        self.remove_fault_groups(&mut best);
+        let with_reduction = |scenario: &S, index: usize| S::REDUCTIONS[index](scenario);
+        self.apply_while_failing(&mut best, S::REDUCTIONS.len(), &with_reduction);
+        let fault_count = best.scenario.faults().len();
+        self.apply_while_failing(&mut best, fault_count, &with_halved_fault);
+        // The other changes may have made more faults unnecessary.
+        self.remove_fault_groups(&mut best);
         best
     }
 
-    /// Adopts the first candidate that breaks the same rule as the best scenario, and returns its index.
+    /// Adopts the first candidate that violates the same invariant as the best scenario, and returns its index.
     ///
     /// A candidate is `None` if its change does not apply to the best scenario.
     fn adopt_first_failing(&mut self, best: &mut Shrunk<S, V>, candidates: Vec<Option<S>>) -> Option<usize> {
         let runs_left = to_usize(self.runs_max.saturating_sub(best.runs));
+        // The candidates that are worth a run, and the index of each in `candidates`.
         let mut indexes = Vec::new();
         let mut scenarios = Vec::new();
         for (index, candidate) in candidates.into_iter().enumerate() {
@@ -105,18 +112,19 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
                 scenarios.push(scenario);
             }
         }
-        let failures = scenarios.chunks(self.jobs.max(1)).flat_map(self.find_failures);
-        for ((index, scenario), failure) in indexes.into_iter().zip(&scenarios).zip(failures) {
+        // The iterator is lazy, so no chunk runs after the first failure.
+        let results = scenarios.chunks(self.jobs.max(1)).flat_map(self.find_failures);
+        for (position, (scenario, result)) in scenarios.iter().zip(results).enumerate() {
             best.runs += 1;
-            let Some((violation, _)) = failure else { continue };
+            let Some((violation, _violated_at)) = result else { continue };
             best.scenario = scenario.clone();
             best.violation = violation;
             let should_continue = (self.on_progress)(best);
             if !should_continue {
-                // Without a budget, all remaining phases end at once.
+                // Cancel the search: with no runs left, all remaining phases end at once.
                 self.runs_max = 0;
             }
-            return Some(index);
+            return Some(indexes[position]);
         }
         None
     }
@@ -124,10 +132,9 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
     /// Removes the faults that begin after the violation, because they cannot have caused it.
     fn remove_faults_after_violation(&mut self, best: &mut Shrunk<S, V>) {
         best.runs += 1;
-        let failure = (self.find_failures)(core::slice::from_ref(&best.scenario)).remove(0);
-        let Some((_, violated_at)) = failure else {
-            return;
-        };
+        // Run the scenario again to learn the time of its violation.
+        let mut results = (self.find_failures)(core::slice::from_ref(&best.scenario));
+        let Some((_, violated_at)) = results.remove(0) else { return };
         let violated_at_ms = saturating_u64(violated_at.as_millis());
         let mut smaller = best.scenario.clone();
         smaller.faults_mut().retain(|window| window.begins <= violated_at_ms);
@@ -142,12 +149,14 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
             let group_size = fault_count.div_ceil(group_count);
             let without_group = |start: usize| {
                 let mut smaller = best.scenario.clone();
-                smaller.faults_mut().drain(start..(start + group_size).min(fault_count));
+                let end = (start + group_size).min(fault_count);
+                smaller.faults_mut().drain(start..end);
                 Some(smaller)
             };
             let candidates = (0..fault_count).step_by(group_size).map(without_group).collect();
             let has_removed_group = self.adopt_first_failing(best, candidates).is_some();
             if has_removed_group {
+                // One group is gone. Keep the size of the others, but split the plan at least in two.
                 group_count = group_count.saturating_sub(1).max(2);
             } else if group_size == 1 {
                 return;
@@ -157,7 +166,9 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
         }
     }
 
-    /// Applies each of `change_count` changes in turn, for as long as the rule is still broken.
+    /// Applies each of `change_count` changes in turn, for as long as the invariant is still violated.
+    ///
+    /// `change(scenario, index)` returns the scenario after the change with this index, or `None` if it does not apply.
     fn apply_while_failing(
         &mut self,
         best: &mut Shrunk<S, V>,
@@ -167,14 +178,14 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
         let mut first_index = 0;
         loop {
             let candidates = (first_index..change_count).map(|index| change(&best.scenario, index)).collect();
-            let Some(skipped_count) = self.adopt_first_failing(best, candidates) else { return };
-            // The change that has just succeeded is tried again.
-            first_index += skipped_count;
+            let Some(adopted_offset) = self.adopt_first_failing(best, candidates) else { return };
+            // Continue with the change that has just succeeded, because it may succeed again.
+            first_index += adopted_offset;
         }
     }
 }
 
-/// Returns the scenario in which one fault lasts half as long.
+/// Returns the scenario in which one fault lasts half as long, or `None` if that fault would be too short.
 fn with_halved_fault<S: Shrink>(scenario: &S, index: usize) -> Option<S> {
     let mut shorter = scenario.clone();
     let window = shorter.faults_mut().get_mut(index)?;

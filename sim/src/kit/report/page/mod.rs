@@ -1,37 +1,43 @@
 //! Writes a picture as one HTML file without external resources.
 //!
 //! The data are in the page as JSON columns, because a hundred thousand separate objects would take ten times as long
-//! to read. Events are numbered from the first one that is kept. Arrows from earlier events are left out. Each
-//! different text is written only once.
+//! to read. A picture keeps only its latest events, and the page indexes them from 0. Arrows from dropped events are left
+//! out. Each distinct text is written only once.
 
 use rivven_cluster::sorted_map::SortedMap;
 use serde::Serialize;
 
-use super::node_view::{NodeView, Role};
-use super::picture::{Arrow, ArrowEnd, Event, FaultBand, Lane, Picture};
+use super::node_view::Role;
+use super::picture::{Arrow, ArrowEnd, Event, FaultBand, Lane, Picture, TimedNodeView};
 use super::words;
 use super::words::Kind;
 
 const PAGE_TEMPLATE: &str = include_str!("page.html");
-/// Lists the scripts of the page, each with its placeholder in the HTML.
+/// A script or style sheet that is inlined into [`PAGE_TEMPLATE`].
+struct Asset {
+    /// The text in the template that `contents` replaces.
+    placeholder: &'static str,
+    contents: &'static str,
+}
+
+/// Creates an [`Asset`] for each script file.
 macro_rules! scripts {
     ($($name:literal)*) => {
-        &[$((concat!("/*SCRIPT:", $name, "*/"), include_str!($name)),)*]
+        &[$(Asset { placeholder: concat!("/*SCRIPT:", $name, "*/"), contents: include_str!($name) },)*]
     };
 }
 
-const SCRIPTS: &[(&str, &str)] = scripts!(
+const SCRIPTS: &[Asset] = scripts!(
     "page.js" "data.js" "messages.js" "past.js" "search.js" "theme.js" "view.js" "draw_lanes.js" "draw_events.js"
     "draw_messages.js" "draw_head.js" "draw.js" "panel.js" "actions.js" "link.js" "keys.js" "pointer.js" "main.js"
 );
-/// The placeholder of the style sheet in the HTML, and its text.
-const STYLE: (&str, &str) = ("/*STYLE*/", include_str!("style.css"));
+const STYLE: Asset = Asset { placeholder: "/*STYLE*/", contents: include_str!("style.css") };
 const DATA_PLACEHOLDER: &str = "/*RUN*/";
 /// Version of the data format.
 const FORMAT_VERSION: u32 = 1;
 /// Approximate limit on the texts of a page, in bytes. Beyond it, each text is truncated.
 const TEXT_BYTES_MAX: usize = 10 * 1024 * 1024;
-/// Time before the end of a run, in microseconds. Messages that were sent in this time may still be in flight.
+/// A message without an arrival is drawn as in flight if it was sent this shortly before the last event, and else as lost.
 const IN_FLIGHT_WINDOW_MICROS: u64 = 500_000;
 
 /// Text above the picture.
@@ -41,18 +47,18 @@ pub struct Caption {
     pub title: String,
     /// Command that replays the run.
     pub command: String,
-    /// Further lines about the run.
+    /// Lines that summarize the run.
     pub about: Vec<String>,
     /// The violation, if there is one. It occurred at the last event.
     pub verdict: Option<Verdict>,
 }
 
-/// A violation.
+/// The violation that ended a run, as text.
 #[derive(Clone, Debug, Serialize)]
 pub struct Verdict {
-    /// Name of the rule.
+    /// Name of the violated invariant.
     pub rule: String,
-    /// How the run broke it.
+    /// Description of the violation.
     pub text: String,
 }
 
@@ -82,7 +88,7 @@ struct Data<'a> {
 struct VerdictData<'a> {
     #[serde(flatten)]
     verdict: &'a Verdict,
-    /// Number of the event that showed the violation.
+    /// Index of the event that revealed the violation.
     event: usize,
 }
 
@@ -105,15 +111,16 @@ struct EventColumns {
     text: Vec<usize>,
 }
 
+/// The arrows of the messages, with one row for each.
 #[derive(Default, Serialize)]
 struct MessageColumns {
-    /// The event that sends the message.
+    /// Index of the event that sends the message.
     from: Vec<usize>,
-    /// The event at which it arrives, or [`NO_ARRIVAL`](Self::NO_ARRIVAL).
+    /// Index of the event at which it arrives, or [`NO_ARRIVAL`](Self::NO_ARRIVAL).
     to: Vec<i64>,
-    /// Whether it has arrived, was lost or duplicated, or is still in flight.
+    /// Delivery status: whether it has arrived, was lost or duplicated, or is still in flight.
     fate: Vec<u8>,
-    /// The lane of its receiver.
+    /// Index of the receiver in [`Data::lanes`].
     lane: Vec<usize>,
 }
 
@@ -131,12 +138,14 @@ impl MessageColumns {
 struct FaultData<'a> {
     kind: &'a str,
     begins: u64,
+    /// `None` if the fault is still active at the end of the run.
     ends: Option<u64>,
+    /// Indexes of the affected nodes in [`Data::lanes`].
     lanes: Vec<usize>,
     text: &'a str,
 }
 
-/// The states of one node: a row for each [`NodeView`], with the time at which it began.
+/// The states of one node: a row for each [`NodeView`](super::NodeView), with the time at which it began.
 #[derive(Default, Serialize)]
 struct StateColumns {
     at: Vec<u64>,
@@ -174,11 +183,12 @@ pub fn html(picture: &Picture, caption: &Caption) -> String {
     let text_bytes: usize = picture.events.iter().map(|event| event.text.len()).sum();
     let picture = if text_bytes > TEXT_BYTES_MAX { &with_truncated_texts(picture) } else { picture };
     let json = serde_json::to_string(&page_data(picture, caption)).expect("the data are numbers and texts");
-    // No text may close the HTML element that contains the data.
+    // Escape the two sequences that could end the `<script>` element around the data, or change how it is parsed.
     let json = json.replace("</", "<\\/").replace("<!--", "<\\u0021--");
-    let assets = SCRIPTS.iter().chain([&STYLE]);
-    let page =
-        assets.fold(PAGE_TEMPLATE.to_owned(), |page, (placeholder, asset)| page.replace(placeholder, asset));
+    let mut page = PAGE_TEMPLATE.to_owned();
+    for asset in SCRIPTS.iter().chain([&STYLE]) {
+        page = page.replace(asset.placeholder, asset.contents);
+    }
     page.replace(DATA_PLACEHOLDER, &json)
 }
 
@@ -198,8 +208,7 @@ fn page_data<'a>(picture: &'a Picture, caption: &'a Caption) -> Data<'a> {
         lanes.iter().enumerate().map(|(index, lane)| (*lane, index)).collect();
     let mut string_table = StringTable::default();
     let events = event_columns(picture, &lane_indexes, &mut string_table);
-    let states =
-        lanes.iter().map(|lane| state_columns(picture.node_views.get(lane), &mut string_table)).collect();
+    let states = lanes.iter().map(|lane| state_columns(picture, *lane, &mut string_table)).collect();
     let last_event_micros = picture.last_at();
     let verdict = caption.verdict.as_ref();
     let last_event_index = picture.events.len().saturating_sub(1);
@@ -220,7 +229,7 @@ fn page_data<'a>(picture: &'a Picture, caption: &'a Caption) -> Data<'a> {
     }
 }
 
-/// Returns the lanes from top to bottom: nodes, programs, faults.
+/// Returns the lanes from top to bottom: nodes, then applications and clients, then faults.
 fn lanes_of(picture: &Picture) -> Vec<Lane> {
     let mut lanes: Vec<Lane> = picture.events.iter().map(|event| event.lane).collect();
     lanes.extend(picture.node_views.keys());
@@ -255,34 +264,38 @@ fn message_columns(
 ) -> MessageColumns {
     let mut columns = MessageColumns::default();
     for Arrow { send_event_number, receiver, end } in &picture.arrows {
-        // The picture no longer has the events before its first one.
-        let Some(send_index) = send_event_number.checked_sub(picture.first_event_number) else { continue };
+        let is_send_dropped = *send_event_number < picture.first_event_number;
+        if is_send_dropped {
+            continue;
+        }
+        let send_index = send_event_number - picture.first_event_number;
         let sent_at_micros = picture.events[send_index].at_micros;
-        let (arrival, fate) = match end {
-            ArrowEnd::Arrived(event) => (Some(*event), MessageColumns::ARRIVED),
-            ArrowEnd::Duplicated(event) => (Some(*event), MessageColumns::DUPLICATED),
-            ArrowEnd::Open if sent_at_micros + IN_FLIGHT_WINDOW_MICROS > last_event_micros => {
-                (None, MessageColumns::IN_FLIGHT)
-            }
-            ArrowEnd::Open => (None, MessageColumns::LOST),
+        // An arrival is later than its send, so the picture has kept it, too.
+        let arrival_index_of = |event_number: &usize| {
+            i64::try_from(event_number - picture.first_event_number).unwrap_or(MessageColumns::NO_ARRIVAL)
         };
-        // An arrival is later than its sending. So if the sending is kept, the arrival is kept, too.
-        let arrival = arrival.and_then(|event| i64::try_from(event - picture.first_event_number).ok());
+        let (arrival_index, status) = match end {
+            ArrowEnd::Arrived(event_number) => (arrival_index_of(event_number), MessageColumns::ARRIVED),
+            ArrowEnd::Duplicated(event_number) => {
+                (arrival_index_of(event_number), MessageColumns::DUPLICATED)
+            }
+            ArrowEnd::Open if sent_at_micros + IN_FLIGHT_WINDOW_MICROS > last_event_micros => {
+                (MessageColumns::NO_ARRIVAL, MessageColumns::IN_FLIGHT)
+            }
+            ArrowEnd::Open => (MessageColumns::NO_ARRIVAL, MessageColumns::LOST),
+        };
         columns.from.push(send_index);
-        columns.to.push(arrival.unwrap_or(MessageColumns::NO_ARRIVAL));
-        columns.fate.push(fate);
+        columns.to.push(arrival_index);
+        columns.fate.push(status);
         columns.lane.push(lane_indexes[receiver]);
     }
     columns
 }
 
-fn state_columns<'a>(
-    node_views: Option<&'a Vec<(u64, NodeView)>>,
-    string_table: &mut StringTable<'a>,
-) -> StateColumns {
+fn state_columns<'a>(picture: &'a Picture, lane: Lane, string_table: &mut StringTable<'a>) -> StateColumns {
     let mut columns = StateColumns::default();
-    let Some(node_views) = node_views else { return columns };
-    for (at_micros, node_view) in node_views {
+    let Some(node_views) = picture.node_views.get(&lane) else { return columns };
+    for TimedNodeView { at_micros, node_view } in node_views {
         columns.at.push(*at_micros);
         // The scripts of the page identify a role by this number.
         columns.role.push(match node_view.role {
@@ -306,6 +319,7 @@ fn state_columns<'a>(
 
 impl LaneData {
     fn new(lane: &Lane) -> LaneData {
+        // The scripts of the page know three styles of lanes.
         let kind = match lane {
             Lane::Node(_) => "node",
             Lane::Application(_) | Lane::Resource(_) | Lane::Test | Lane::Client(_) | Lane::Clients => {
@@ -332,6 +346,7 @@ mod tests {
 
     use super::*;
     use crate::kit::record::Record;
+    use crate::kit::report::NodeView;
 
     fn node(number: u64) -> NodeId {
         NodeId::new(number).unwrap()
