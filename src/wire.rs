@@ -117,7 +117,7 @@ pub enum Decoded {
 }
 
 /// Memory for a short body, or for the part of a long one that its estimated length does not include.
-const SHORT_BODY_BYTES: usize = 64;
+const MESSAGE_BASE_BYTES: usize = 64;
 
 const KIND_MESSAGE: u8 = 1;
 const KIND_REQUEST: u8 = 2;
@@ -138,7 +138,7 @@ impl Frame {
 
     /// Appends the frame to `bytes`, which are unchanged if its body is longer than `body_bytes_max`.
     pub(crate) fn encode_into(&self, bytes: &mut Vec<u8>, body_bytes_max: usize) -> Result<(), WireError> {
-        let start = bytes.len();
+        let frame_start = bytes.len();
         bytes.extend_from_slice(&[0; HEADER_BYTES]);
         let kind = match self {
             Frame::Message(message) => {
@@ -154,12 +154,12 @@ impl Frame {
                 KIND_REPLY
             }
         };
-        let (header, body) = bytes[start..].split_at_mut(HEADER_BYTES);
+        let (header, body) = bytes[frame_start..].split_at_mut(HEADER_BYTES);
         let length = body.len();
         let encoded_length = match u32::try_from(length) {
             Ok(encoded_length) if length <= body_bytes_max => encoded_length,
             Ok(_) | Err(_) => {
-                bytes.truncate(start);
+                bytes.truncate(frame_start);
                 return Err(WireError::TooLong { length });
             }
         };
@@ -175,8 +175,8 @@ impl Frame {
         match self {
             Frame::Request { id, request } => codec::encoded_length(&(id, request)),
             Frame::Reply { id, reply } => codec::encoded_length(&(id, reply)),
-            Frame::Message(Message::Raft(message)) => SHORT_BODY_BYTES + message.entries_bytes(),
-            Frame::Message(_) => SHORT_BODY_BYTES,
+            Frame::Message(Message::Raft(message)) => MESSAGE_BASE_BYTES + message.entries_bytes(),
+            Frame::Message(_) => MESSAGE_BASE_BYTES,
         }
     }
 
@@ -221,12 +221,12 @@ pub fn decode(buffer: &mut BytesMut) -> Result<Decoded, WireError> {
     if buffer.len() < HEADER_BYTES + length {
         return Ok(Decoded::Incomplete { missing: HEADER_BYTES + length - buffer.len() });
     }
-    let decoded = decode_checked(kind, &buffer[HEADER_BYTES..][..length], expected_checksum);
+    let decoded = verify_and_decode_body(kind, &buffer[HEADER_BYTES..][..length], expected_checksum);
     buffer.advance(HEADER_BYTES + length);
     decoded
 }
 
-fn decode_checked(kind: u8, body: &[u8], expected_checksum: u32) -> Result<Decoded, WireError> {
+fn verify_and_decode_body(kind: u8, body: &[u8], expected_checksum: u32) -> Result<Decoded, WireError> {
     let actual_checksum = checksum(body);
     if actual_checksum != expected_checksum {
         return Err(WireError::Checksum { kind, found: actual_checksum, expected: expected_checksum });

@@ -4,7 +4,7 @@
 //! the record of a member, with its metadata if that is small.
 
 use super::state::{Call, Calls, Purpose};
-use super::table::BUCKETS;
+use super::table::BUCKET_COUNT;
 use super::{Answer, CallId, Output, Question, Swim, Target};
 use crate::base::id::NodeId;
 
@@ -136,7 +136,7 @@ impl Swim {
 fn rate_limit_cost(question: &Question) -> u16 {
     let item_count = match question {
         Question::Join(_) | Question::Ping | Question::Metadata => 0,
-        Question::Digest(_) => BUCKETS,
+        Question::Digest(_) => BUCKET_COUNT,
         Question::Exchange { wanted, cards, accused } => wanted.len() + cards.len() + accused.len(),
     };
     u16::try_from(1 + item_count / ITEMS_PER_DATAGRAM).unwrap_or(u16::MAX)

@@ -295,7 +295,7 @@ mod tests {
         let (mut table, mut queue, members) = world(2);
         queue.enqueue(&table, members[0]);
         let mut draws = Seed::new(1).stream("order", 0);
-        table.set(members[0], State::Suspect, Epoch::new(1), 0, &mut draws);
+        table.set_state_and_epoch(members[0], State::Suspect, Epoch::new(1), 0, &mut draws);
         queue.enqueue(&table, members[0]);
         queue.enqueue(&table, members[1]);
         assert_eq!(offered(&queue, usize::MAX), members);

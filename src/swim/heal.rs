@@ -48,7 +48,8 @@ impl Swim {
             matches!(self.lifecycle, Lifecycle::Idle | Lifecycle::Joining | Lifecycle::Leaving);
         let may_find_members =
             |seed: &Seed| seed.may_resolve_to_new_addresses() || seed.has_lost_address(&self.table);
-        let has_candidates = !self.table.dead().is_empty() || self.joining.seeds.iter().any(may_find_members);
+        let has_candidates =
+            !self.table.dead_peers().is_empty() || self.joining.seeds.iter().any(may_find_members);
         if is_healing_suspended || !has_candidates {
             self.healing.next_attempt_at = None;
         } else if self.healing.next_attempt_at.is_none() {
@@ -109,7 +110,7 @@ impl Swim {
             return None;
         }
         // Seeds get half of the attempts, however many members are dead.
-        if !self.table.dead().is_empty() && !self.rngs.heal.chance(1, 2) {
+        if !self.table.dead_peers().is_empty() && !self.rngs.heal.chance(1, 2) {
             return None;
         }
         Some(candidates[random_position(&mut self.rngs.heal, candidates.len())])
@@ -162,8 +163,8 @@ impl Swim {
     /// Handles the answer to a heal ping.
     pub(super) fn handle_heal_ack(&mut self, header: &Header, responder: Target) {
         self.joining.record_responder(responder.address, header.source);
-        if header.membership_hash != self.table.hash() {
-            self.compare_tables(responder);
+        if header.membership_hash != self.table.membership_hash() {
+            self.start_sync(responder);
         }
     }
 }

@@ -188,7 +188,7 @@ impl Swim {
             self.apply_card(card, is_first_hand, should_gossip);
         }
         self.broadcasts.enqueue(&self.table, MemberIndex::OWN);
-        self.compare_tables(responder);
+        self.start_sync(responder);
     }
 
     /// Updates the lifecycle state, which depends on whether live members are known.

@@ -26,7 +26,7 @@ pub(super) const MASS_SUSPICION_THRESHOLD_MIN: usize = 3;
 
 impl MassSuspicion {
     /// Postpones the deadline after this process was paused for `stall`, because answers may have been missed.
-    pub(super) fn extend(&mut self, stall: Duration) {
+    pub(super) fn postpone_deadline(&mut self, stall: Duration) {
         self.until = self.until.map(|until| until + stall);
     }
 }

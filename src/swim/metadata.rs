@@ -152,7 +152,7 @@ impl Swim {
         } else if version <= record.metadata_version && record.epoch == fetch.epoch {
             // The record predates the fetch, so the owner's answer must match it or be newer. It is neither, so a
             // member that forwarded the record has altered it. An accusation makes the owner publish it again.
-            self.accuse(id, record.epoch);
+            self.queue_accusation(id, record.epoch);
         }
         self.fetch_metadata();
     }

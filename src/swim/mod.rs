@@ -302,7 +302,7 @@ impl Swim {
     /// Two members have the same hash if they agree on the live members and their records.
     #[must_use]
     pub fn membership_hash(&self) -> u64 {
-        self.table.hash()
+        self.table.membership_hash()
     }
 
     /// Returns the local health score, from 0 (healthy) to 7 (slow).
@@ -344,7 +344,7 @@ impl Swim {
     ///
     /// This member comes first, and the others follow in no particular order.
     pub fn members(&self) -> impl Iterator<Item = Member> {
-        let peers = self.table.live_peers().iter().chain(self.table.dead()).copied();
+        let peers = self.table.live_peers().iter().chain(self.table.dead_peers()).copied();
         core::iter::once(MemberIndex::OWN).chain(peers).map(|index| self.member_at(index))
     }
 
@@ -357,13 +357,13 @@ impl Swim {
     /// Returns the number of accesses to the member table and its index since the start, as a measure of CPU cost.
     #[must_use]
     pub fn work(&self) -> u64 {
-        self.table.work()
+        self.table.access_count()
     }
 
     /// Returns the heap size of the member table and its index, in bytes.
     #[must_use]
     pub fn table_bytes(&self) -> usize {
-        self.table.bytes()
+        self.table.heap_bytes()
     }
 
     /// Checks the invariants that hold after every step.
@@ -433,9 +433,9 @@ impl Swim {
             return;
         }
         self.discard_probe();
-        self.suspicions.extend(stall);
-        self.mass_suspicion.extend(stall);
-        self.syncing.extend(stall);
+        self.suspicions.postpone_deadlines(stall);
+        self.mass_suspicion.postpone_deadline(stall);
+        self.syncing.postpone_deadlines(stall);
         self.relays.clear();
         self.roll_call.postpone(self.now + self.period());
         self.raise_awareness(STALL_PENALTY);
@@ -464,7 +464,7 @@ impl Swim {
         debug_assert!(self.sender.is_queue_marked_empty(), "there was no news before the step either");
         // Accused members are notified on the gossip timer, so it must already be running.
         debug_assert!(
-            !self.syncing.has_accusations() || self.sender.deadline().is_some(),
+            !self.syncing.has_queued_accusations() || self.sender.deadline().is_some(),
             "the accused are told"
         );
         self.next_deadline = Some(self.earliest_deadline());

@@ -161,7 +161,13 @@ impl Swim {
     fn publish_epoch(&mut self, epoch: Epoch) {
         self.own.record.epoch = epoch;
         let now_seconds = self.now_seconds();
-        self.table.set(MemberIndex::OWN, State::Alive, epoch, now_seconds, &mut self.rngs.order);
+        self.table.set_state_and_epoch(
+            MemberIndex::OWN,
+            State::Alive,
+            epoch,
+            now_seconds,
+            &mut self.rngs.order,
+        );
         self.broadcasts.enqueue(&self.table, MemberIndex::OWN);
     }
 

@@ -277,7 +277,7 @@ impl Swim {
             && self.state_and_epoch(index) == (State::Alive, probe.epoch)
         {
             let accuser = self.config.id;
-            self.suspect(index, probe.epoch, accuser, Cause::PossiblyGone);
+            self.begin_suspicion(index, probe.epoch, accuser, Cause::PossiblyGone);
         }
     }
 

@@ -128,10 +128,11 @@ impl Swim {
             self.apply_update(&update, sender_id, Some(reply_to));
         }
         self.observe_sender(header);
-        let is_steady_state =
-            datagram.has_no_updates() && header.membership_hash == self.table.hash() && self.is_quiet();
+        let is_steady_state = datagram.has_no_updates()
+            && header.membership_hash == self.table.membership_hash()
+            && self.is_quiet();
         let is_probe_ack = self.answer_datagram(header, datagram.body, reply_to);
-        self.compare_hash(header, reply_to);
+        self.compare_membership_hash(header, reply_to);
         // In the steady state, a ping or the ack to a probe affects no timer except the probe's.
         if is_steady_state && (is_probe_ack || header.kind == Kind::Ping) {
             Effect::ProbeOnly
@@ -162,7 +163,7 @@ impl Swim {
         }
         // Equal hashes mean equal tables, including the sender's own entry. So in a quiet cluster the table is
         // not accessed. With thousands of members, that access would be most of the cost of a datagram.
-        if header.membership_hash == self.table.hash() && self.suspicions.is_empty() {
+        if header.membership_hash == self.table.membership_hash() && self.suspicions.is_empty() {
             self.probing.record_sender(header.source, self.now);
             return;
         }

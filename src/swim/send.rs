@@ -159,7 +159,7 @@ impl Swim {
             source_boot: own_record.boot,
             destination,
             sequence,
-            membership_hash: self.table.hash(),
+            membership_hash: self.table.membership_hash(),
         }
     }
 
@@ -178,7 +178,7 @@ impl Swim {
             return Some(Update::Suspect { id, epoch, accuser });
         }
         // This saves the lookup while all members are alive.
-        if self.suspicions.is_empty() && self.table.dead().is_empty() {
+        if self.suspicions.is_empty() && self.table.dead_peers().is_empty() {
             return None;
         }
         // Healing depends on the accusation, so a heal ping carries it even if the buddy system is disabled.
@@ -208,7 +208,7 @@ impl Swim {
                 let record = self.table.record(index);
                 Update::Alive { record, metadata: self.metadata_cache.inline_metadata(&record) }
             }
-            State::Suspect => match self.suspicions.accuser(index) {
+            State::Suspect => match self.suspicions.latest_accuser(index) {
                 // A secondhand Left claim is only a suspicion in the table, but is gossiped as it arrived.
                 Some(accuser) if accuser.reported_left => Update::Left { id, epoch },
                 Some(accuser) => Update::Suspect { id, epoch, accuser: accuser.id },
@@ -235,7 +235,7 @@ impl Swim {
         } else if self.sender.settled_since.is_none() {
             self.sender.settled_since = Some(self.now);
         }
-        let needs_gossip_round = backlog > 0 || self.syncing.has_accusations();
+        let needs_gossip_round = backlog > 0 || self.syncing.has_queued_accusations();
         if needs_gossip_round && self.sender.next_gossip_at.is_none() {
             let interval = self.config.timing.gossip_interval;
             let since_last_gossip = self.now.saturating_since(self.sender.last_gossip_at);

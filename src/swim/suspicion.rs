@@ -38,22 +38,31 @@ use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 
 impl TimeoutRange {
-    /// Creates a range from `timeout_min` to `timeout_max`. Up to `confirmations` accusers after the first shorten the
+    /// Creates a range from `timeout_min` to `timeout_max`. Up to `required_confirmations` accusers after the first shorten the
     /// timeout.
-    pub(super) fn new(timeout_min: Duration, timeout_max: Duration, confirmations: usize) -> TimeoutRange {
+    pub(super) fn new(
+        timeout_min: Duration,
+        timeout_max: Duration,
+        required_confirmations: usize,
+    ) -> TimeoutRange {
         let millis = |time: Duration| saturating_u32(time.as_millis());
-        let confirmations = u8::try_from(confirmations.min(CONFIRMATIONS_MAX)).expect("it is small");
-        TimeoutRange { min_ms: millis(timeout_min), max_ms: millis(timeout_max), confirmations }
+        let required_confirmations =
+            u8::try_from(required_confirmations.min(CONFIRMATIONS_MAX)).expect("it is small");
+        TimeoutRange {
+            min_ms: millis(timeout_min),
+            max_ms: millis(timeout_max),
+            confirmations: required_confirmations,
+        }
     }
 
     /// Returns the timeout after this many confirmations, by the formula in the module documentation.
-    fn timeout(&self, confirmations: usize) -> Duration {
+    fn timeout(&self, confirmation_count: usize) -> Duration {
         let timeout_min = Duration::from_millis(self.min_ms.into());
         let timeout_max = Duration::from_millis(self.max_ms.into());
         if self.confirmations == 0 {
             return timeout_min;
         }
-        let reduction_fixed_point = (ln(confirmations + 1) * FIXED_POINT_ONE
+        let reduction_fixed_point = (ln(confirmation_count + 1) * FIXED_POINT_ONE
             / ln(usize::from(self.confirmations) + 1))
         .min(FIXED_POINT_ONE);
         timeout_max - scale_duration(timeout_max - timeout_min, reduction_fixed_point)
@@ -61,10 +70,10 @@ impl TimeoutRange {
 }
 
 /// Minimum number of simultaneous suspects at which an answer by one of them gives the others more time.
-const MANY_SUSPECTS: usize = 3;
+const GRACE_SUSPECTS_MIN: usize = 3;
 
 /// Returns the milliseconds from `started_at` to `until`, rounded up.
-fn millis_until(started_at: Instant, until: Instant) -> NonZeroU32 {
+fn millis_between(started_at: Instant, until: Instant) -> NonZeroU32 {
     let millis = until.saturating_since(started_at).as_nanos().div_ceil(1_000_000);
     NonZeroU32::new(saturating_u32(millis)).unwrap_or(NonZeroU32::MIN)
 }
@@ -72,18 +81,18 @@ fn millis_until(started_at: Instant, until: Instant) -> NonZeroU32 {
 impl Suspicion {
     /// Checks that another accuser shortens the timeout.
     fn is_new_confirmation(&self, accuser_hash: u16) -> bool {
-        let has_enough = self.confirmations() >= usize::from(self.timeout_range.confirmations);
+        let has_enough = self.confirmation_count() >= usize::from(self.timeout_range.confirmations);
         !has_enough && !self.accusers.contains(&accuser_hash)
     }
 
     /// Returns the number of accusers after the first.
-    fn confirmations(&self) -> usize {
+    fn confirmation_count(&self) -> usize {
         self.accusers.iter().filter(|accuser| **accuser != NO_ACCUSER).count().saturating_sub(1)
     }
 
     /// Returns the time at which the suspicion times out. A grace period or a mass suspicion can postpone it.
-    fn deadline(&self) -> Instant {
-        let base_deadline = self.started_at + self.timeout_range.timeout(self.confirmations());
+    fn timeout_at(&self) -> Instant {
+        let base_deadline = self.started_at + self.timeout_range.timeout(self.confirmation_count());
         let earliest_timeouts_ms = [self.grace_until_ms, self.held_until].into_iter().flatten();
         earliest_timeouts_ms
             .map(|millis| self.started_at + Duration::from_millis(millis.get().into()))
@@ -93,7 +102,7 @@ impl Suspicion {
     /// Returns the time of the next action: the notice to the suspect, `notice_period` before the timeout, or the
     /// timeout.
     fn next_action_at(&self, notice_period: Duration) -> Instant {
-        let timeout = self.deadline().saturating_since(self.started_at);
+        let timeout = self.timeout_at().saturating_since(self.started_at);
         self.started_at + if self.is_notified { timeout } else { timeout.saturating_sub(notice_period) }
     }
 }
@@ -207,19 +216,19 @@ impl Suspicions {
     /// Starts a suspicion, or restarts it.
     pub(super) fn begin(&mut self, index: MemberIndex, accusation: Accusation, now: Instant) {
         self.end(index);
-        let Accusation { by, cause, zone, timeout_range, held_until } = accusation;
+        let Accusation { by: accuser, cause, zone, timeout_range, held_until } = accusation;
         let mut accusers = [NO_ACCUSER; ACCUSERS_MAX];
-        accusers[0] = hash_accuser(by);
+        accusers[0] = hash_accuser(accuser);
         let suspicion = Suspicion {
             started_at: now,
             timeout_range,
             accusers,
-            latest_accuser: by,
+            latest_accuser: accuser,
             cause,
             zone,
             is_notified: false,
             grace_until_ms: None,
-            held_until: held_until.map(|until| millis_until(now, until)),
+            held_until: held_until.map(|until| millis_between(now, until)),
         };
         self.by_due_time.insert((suspicion.next_action_at(self.notice_period), index));
         self.by_member.insert(index, suspicion);
@@ -227,7 +236,7 @@ impl Suspicions {
     }
 
     /// Changes a suspicion, and updates its position in the timer order.
-    fn change<T>(&mut self, index: MemberIndex, change: impl FnOnce(&mut Suspicion) -> T) -> Option<T> {
+    fn modify<T>(&mut self, index: MemberIndex, change: impl FnOnce(&mut Suspicion) -> T) -> Option<T> {
         let suspicion = self.by_member.get_mut(index)?;
         self.by_due_time.remove(&(suspicion.next_action_at(self.notice_period), index));
         let result = change(suspicion);
@@ -236,7 +245,7 @@ impl Suspicions {
     }
 
     /// Changes all suspicions, and rebuilds the timer order.
-    fn change_all(&mut self, change: impl Fn(&mut Suspicion)) {
+    fn modify_all(&mut self, change: impl Fn(&mut Suspicion)) {
         let notice_period = self.notice_period;
         for (_, suspicion) in &mut self.by_member.entries {
             change(suspicion);
@@ -250,15 +259,15 @@ impl Suspicions {
     }
 
     /// Adds an accuser. Returns whether it counts: it is new, and there were fewer than k confirmations.
-    pub(super) fn confirm(&mut self, index: MemberIndex, by: NodeId) -> bool {
-        let accuser_hash = hash_accuser(by);
+    pub(super) fn confirm(&mut self, index: MemberIndex, accuser: NodeId) -> bool {
+        let accuser_hash = hash_accuser(accuser);
         // During a mass suspicion, most accusations are repetitions. One that changes nothing costs a single
         // lookup.
         let is_new =
             self.by_member.get(index).is_some_and(|suspicion| suspicion.is_new_confirmation(accuser_hash));
         if is_new {
-            self.change(index, |suspicion| {
-                suspicion.latest_accuser = by;
+            self.modify(index, |suspicion| {
+                suspicion.latest_accuser = accuser;
                 let free_slot = suspicion.accusers.iter_mut().find(|slot| **slot == NO_ACCUSER);
                 *free_slot.expect("each confirmation that counts has a slot") = accuser_hash;
             });
@@ -274,9 +283,9 @@ impl Suspicions {
     ///
     /// Returns whether this was the first report.
     pub(super) fn shorten_on_dead_claim(&mut self, index: MemberIndex, grace_until: Instant) -> bool {
-        let is_first_report = self.change(index, |suspicion| {
+        let is_first_report = self.modify(index, |suspicion| {
             let is_first_report = suspicion.grace_until_ms.is_none();
-            let grace_ms = millis_until(suspicion.started_at, grace_until.min(suspicion.deadline()));
+            let grace_ms = millis_between(suspicion.started_at, grace_until.min(suspicion.timeout_at()));
             if is_first_report {
                 suspicion.grace_until_ms = Some(grace_ms);
             }
@@ -288,10 +297,10 @@ impl Suspicions {
 
     /// Shortens a suspicion to end at `until`, but not below the shortest timeout or before a mass suspicion ends.
     pub(super) fn cap_timeout(&mut self, index: MemberIndex, until: Instant) {
-        self.change(index, |suspicion| {
+        self.modify(index, |suspicion| {
             let range = &mut suspicion.timeout_range;
-            let limit_ms = millis_until(suspicion.started_at, until).get().max(range.min_ms);
-            range.max_ms = range.max_ms.min(limit_ms);
+            let cap_ms = millis_between(suspicion.started_at, until).get().max(range.min_ms);
+            range.max_ms = range.max_ms.min(cap_ms);
         });
     }
 
@@ -299,9 +308,9 @@ impl Suspicions {
     pub(super) fn end(&mut self, index: MemberIndex) {
         let Some(suspicion) = self.by_member.remove(index) else { return };
         self.by_due_time.remove(&(suspicion.next_action_at(self.notice_period), index));
-        let count = self.count_by_zone.get_mut(&suspicion.zone).expect("it was counted");
-        *count -= 1;
-        if *count == 0 {
+        let suspect_count = self.count_by_zone.get_mut(&suspicion.zone).expect("it was counted");
+        *suspect_count -= 1;
+        if *suspect_count == 0 {
             self.count_by_zone.remove(&suspicion.zone);
         }
     }
@@ -312,24 +321,24 @@ impl Suspicions {
     }
 
     /// Returns the latest accuser of a suspect.
-    pub(super) fn accuser(&self, index: MemberIndex) -> Option<Accuser> {
+    pub(super) fn latest_accuser(&self, index: MemberIndex) -> Option<Accuser> {
         let suspicion = self.by_member.get(index)?;
         Some(Accuser { id: suspicion.latest_accuser, reported_left: suspicion.cause == Cause::ReportedLeft })
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.by_due_time.first().map(|(due, _)| *due)
+        self.by_due_time.first().map(|(due_at, _)| *due_at)
     }
 
     /// Returns the next action that is due. A suspicion that has timed out is removed.
-    pub(super) fn next_due(&mut self, now: Instant) -> Option<DueAction> {
-        let (due, index) = *self.by_due_time.first()?;
-        if due > now {
+    pub(super) fn pop_due_action(&mut self, now: Instant) -> Option<DueAction> {
+        let (due_at, index) = *self.by_due_time.first()?;
+        if due_at > now {
             return None;
         }
         let suspicion = self.by_member.get(index)?;
         if !suspicion.is_notified {
-            self.change(index, |suspicion| suspicion.is_notified = true);
+            self.modify(index, |suspicion| suspicion.is_notified = true);
             return Some(DueAction::Notify(index));
         }
         let reported_left = suspicion.cause == Cause::ReportedLeft;
@@ -338,16 +347,16 @@ impl Suspicions {
     }
 
     /// Extends all suspicions after a pause of this process, in which refutations may have been missed.
-    pub(super) fn extend(&mut self, duration: Duration) {
-        self.change_all(|suspicion| suspicion.started_at = suspicion.started_at + duration);
+    pub(super) fn postpone_deadlines(&mut self, stall: Duration) {
+        self.modify_all(|suspicion| suspicion.started_at = suspicion.started_at + stall);
     }
 
     /// Postpones the timeout of all suspects that did not answer, due to a mass suspicion. They are notified
     /// again before it.
     pub(super) fn hold_until(&mut self, until: Instant) {
-        self.change_all(|suspicion| {
+        self.modify_all(|suspicion| {
             if suspicion.cause == Cause::Silence {
-                suspicion.held_until = Some(millis_until(suspicion.started_at, until));
+                suspicion.held_until = Some(millis_between(suspicion.started_at, until));
                 suspicion.is_notified = false;
             }
         });
@@ -355,9 +364,9 @@ impl Suspicions {
 
     /// Gives all suspects time until at least `until`, once for each suspect.
     fn grant_grace_period(&mut self, until: Instant) {
-        self.change_all(|suspicion| {
+        self.modify_all(|suspicion| {
             if suspicion.grace_until_ms.is_none() {
-                suspicion.grace_until_ms = Some(millis_until(suspicion.started_at, until));
+                suspicion.grace_until_ms = Some(millis_between(suspicion.started_at, until));
             }
         });
     }
@@ -376,8 +385,8 @@ impl Swim {
     ///
     /// The network was probably the cause, and has recovered. So the others are about to refute their
     /// suspicions too, and must not time out before that.
-    pub(super) fn grant_grace_period(&mut self) {
-        if self.suspicions.len() < MANY_SUSPECTS || !self.config.caution.doubt {
+    pub(super) fn on_suspect_answered(&mut self) {
+        if self.suspicions.len() < GRACE_SUSPECTS_MIN || !self.config.caution.doubt {
             return;
         }
         let is_mass_suspicion = self.extend_mass_suspicion_on_answer();
@@ -388,11 +397,11 @@ impl Swim {
 
     /// Gives all suspects more time if there are many, and the sender of a datagram is one of them.
     pub(super) fn grant_grace_period_if_suspect(&mut self, id: NodeId) {
-        if self.suspicions.len() >= MANY_SUSPECTS
+        if self.suspicions.len() >= GRACE_SUSPECTS_MIN
             && let Some(index) = self.table.find(id)
             && self.table.entry(index).state == State::Suspect
         {
-            self.grant_grace_period();
+            self.on_suspect_answered();
         }
     }
 }
@@ -448,12 +457,15 @@ mod tests {
         assert!(suspicions.confirm(index, node(3)));
         assert!(!suspicions.confirm(index, node(4)), "k are enough");
         assert_eq!(suspicions.deadline(), Some(at(7)));
-        assert_eq!(suspicions.next_due(at(6)), None);
-        assert_eq!(suspicions.next_due(at(7)), Some(DueAction::Notify(index)));
-        assert_eq!(suspicions.next_due(at(7)), None);
-        suspicions.extend(Duration::from_secs(30));
-        assert_eq!(suspicions.next_due(at(37)), None);
-        assert_eq!(suspicions.next_due(at(38)), Some(DueAction::TimedOut { index, reported_left: false }));
+        assert_eq!(suspicions.pop_due_action(at(6)), None);
+        assert_eq!(suspicions.pop_due_action(at(7)), Some(DueAction::Notify(index)));
+        assert_eq!(suspicions.pop_due_action(at(7)), None);
+        suspicions.postpone_deadlines(Duration::from_secs(30));
+        assert_eq!(suspicions.pop_due_action(at(37)), None);
+        assert_eq!(
+            suspicions.pop_due_action(at(38)),
+            Some(DueAction::TimedOut { index, reported_left: false })
+        );
         assert_eq!((suspicions.len(), suspicions.count_in_zone(0)), (0, 0));
     }
 
@@ -464,10 +476,10 @@ mod tests {
         suspicions.hold_until(at(50));
         assert!(suspicions.confirm(index, node(2)) && suspicions.confirm(index, node(3)));
         assert!(suspicions.shorten_on_dead_claim(index, at(9)));
-        assert_eq!(suspicions.next_due(at(49)), Some(DueAction::Notify(index)));
+        assert_eq!(suspicions.pop_due_action(at(49)), Some(DueAction::Notify(index)));
         assert_eq!(suspicions.deadline(), Some(at(50)));
         suspicions.hold_until(at(60));
-        assert_eq!(suspicions.next_due(at(59)), Some(DueAction::Notify(index)), "it is told again");
+        assert_eq!(suspicions.pop_due_action(at(59)), Some(DueAction::Notify(index)), "it is told again");
     }
 
     #[test]
@@ -483,7 +495,7 @@ mod tests {
                 !suspicions.shorten_on_dead_claim(index, at(grace + 9)),
                 "only the first report leaves time"
             );
-            assert_eq!(suspicions.next_due(at(expected - 1)), Some(DueAction::Notify(index)));
+            assert_eq!(suspicions.pop_due_action(at(expected - 1)), Some(DueAction::Notify(index)));
             assert_eq!(suspicions.deadline(), Some(at(expected)), "{confirmations} confirmations");
         }
     }
@@ -504,11 +516,11 @@ mod tests {
         }
         for number in (0..100).map(|step| step * 37 % 100) {
             assert_eq!(
-                suspicions.accuser(index(number)),
+                suspicions.latest_accuser(index(number)),
                 Some(Accuser { id: node(u64::from(number) + 1), reported_left: false })
             );
             suspicions.end(index(number));
-            assert_eq!(suspicions.accuser(index(number)), None);
+            assert_eq!(suspicions.latest_accuser(index(number)), None);
         }
         assert_eq!((suspicions.len(), suspicions.count_in_zone(0), suspicions.deadline()), (0, 0, None));
         assert_eq!(
@@ -521,9 +533,9 @@ mod tests {
     fn mass_suspicion_does_not_hold_leaving_member() {
         let mut suspicions = accused(Cause::ReportedLeft);
         suspicions.hold_until(at(50));
-        assert_eq!(suspicions.next_due(at(47)), Some(DueAction::Notify(MemberIndex::OWN)));
+        assert_eq!(suspicions.pop_due_action(at(47)), Some(DueAction::Notify(MemberIndex::OWN)));
         assert_eq!(
-            suspicions.next_due(at(48)),
+            suspicions.pop_due_action(at(48)),
             Some(DueAction::TimedOut { index: MemberIndex::OWN, reported_left: true })
         );
     }

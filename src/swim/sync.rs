@@ -37,21 +37,21 @@ use super::member::State;
 use super::message::{Body, Header, Kind, NO_SEQUENCE};
 use super::send::FirstItem;
 use super::state::{FailedSync, Notice, Purpose, Syncing};
-use super::table::{BUCKETS, MemberIndex, NO_RECORD_HASH};
+use super::table::{BUCKET_COUNT, MemberIndex, NO_RECORD_HASH};
 use super::{Answer, Card, Epoch, Event, Known, Lifecycle, Question, Swim, Target};
 use crate::base::id::NodeId;
 use crate::base::primitives::{to_u64, to_usize};
 use crate::base::time::Instant;
 
 /// Maximum number of entries in one answer. The rest is compared next time.
-const ENTRIES_MAX: usize = 20_000;
-/// Maximum number of entries that are read from one message. An answer exceeds [`ENTRIES_MAX`] by up to one bucket.
-const RECEIVED_ENTRIES_MAX: usize = ENTRIES_MAX * 2;
+const SENT_ENTRIES_MAX: usize = 20_000;
+/// Maximum number of entries that are read from one message. An answer exceeds [`SENT_ENTRIES_MAX`] by up to one bucket.
+const RECEIVED_ENTRIES_MAX: usize = SENT_ENTRIES_MAX * 2;
 
 /// Maximum number of records from a table that are passed on by gossip. If there are more, none is.
 const GOSSIPED_RECORDS_MAX: usize = 64;
 /// Maximum number of accused members that wait to be notified. Further ones are not added.
-const ACCUSED_MAX: usize = 65_536;
+const QUEUED_ACCUSATIONS_MAX: usize = 65_536;
 /// Maximum number of accused members that are notified per gossip interval.
 const NOTIFIED_PER_INTERVAL_MAX: usize = 64;
 /// Number of periods in which a notified member can refute an accusation, before it becomes a suspect.
@@ -59,12 +59,12 @@ const REFUTATION_PERIODS: u32 = 2;
 
 /// Maximum number of comparisons in progress. One of them is reserved for those that this member starts on its
 /// own.
-const IN_PROGRESS_MAX: usize = 3;
+const CONCURRENT_SYNCS_MAX: usize = 3;
 /// Number of periods for which a failed comparison counts. In that time, a different hash alone does not start
 /// another one with the same member.
 const BACKOFF_PERIODS: u32 = 30;
 /// Maximum number of failed comparisons that are remembered.
-const FAILED_MAX: usize = 64;
+const FAILED_SYNCS_MAX: usize = 64;
 /// Number of consecutive datagrams with an equal hash that count as convergence.
 const MATCHES_FOR_CONVERGENCE: u32 = 3;
 
@@ -88,27 +88,27 @@ impl Syncing {
         self.is_incomplete = true;
     }
 
-    pub(super) fn has_accusations(&self) -> bool {
+    pub(super) fn has_queued_accusations(&self) -> bool {
         !self.accused.is_empty()
     }
 
     /// Returns the number of accused members that wait to be notified.
-    pub(super) fn accused_count(&self) -> usize {
+    pub(super) fn queued_accusation_count(&self) -> usize {
         self.accused.len()
     }
 
     /// Gives notified members more time after a pause of this process. Refutations may have been missed in it.
-    pub(super) fn extend(&mut self, duration: Duration) {
+    pub(super) fn postpone_deadlines(&mut self, stall: Duration) {
         for notice in &mut self.notified {
-            notice.deadline = notice.deadline + duration;
+            notice.deadline = notice.deadline + stall;
         }
     }
 }
 
 impl Swim {
     /// Compares the membership hash in a header with the local one. Starts a table comparison if needed.
-    pub(super) fn compare_hash(&mut self, header: &Header, peer: Target) {
-        if header.membership_hash == self.table.hash() {
+    pub(super) fn compare_membership_hash(&mut self, header: &Header, peer: Target) {
+        if header.membership_hash == self.table.membership_hash() {
             self.syncing.consecutive_matches = self.syncing.consecutive_matches.saturating_add(1);
             self.syncing.is_incomplete = false;
             if self.syncing.has_disagreed && self.syncing.consecutive_matches >= MATCHES_FOR_CONVERGENCE {
@@ -121,9 +121,9 @@ impl Swim {
         self.syncing.consecutive_matches = 0;
         let is_gossip_settled = self.is_settled() && header.is_settled;
         let is_gossip_backlogged = self.has_lasting_backlog() || header.has_lasting_backlog;
-        let is_due = is_gossip_settled || is_gossip_backlogged || self.syncing.is_incomplete;
-        if is_due && self.may_sync_with(peer) {
-            self.compare_tables(peer);
+        let needs_sync = is_gossip_settled || is_gossip_backlogged || self.syncing.is_incomplete;
+        if needs_sync && self.may_sync_with(peer) {
+            self.start_sync(peer);
         }
     }
 
@@ -132,14 +132,14 @@ impl Swim {
     /// Such datagrams make this member send requests. A sender that does not answer them must not block
     /// comparisons with others. A member that knows no live one has no other source, so it does not back off.
     fn may_sync_with(&self, peer: Target) -> bool {
-        let is_same_peer = |other: &Target| other.id == peer.id;
+        let has_same_id = |other: &Target| other.id == peer.id;
         let is_backoff_for_peer =
-            |failed: &FailedSync| self.now < failed.backoff_until && is_same_peer(&failed.peer);
+            |failed: &FailedSync| self.now < failed.backoff_until && has_same_id(&failed.peer);
         let is_backing_off =
             !self.table.live_peers().is_empty() && self.syncing.failed.iter().any(is_backoff_for_peer);
-        let is_in_progress = self.syncing.in_progress.iter().any(is_same_peer);
+        let is_in_progress = self.syncing.in_progress.iter().any(has_same_id);
         // One comparison is reserved for those that this member starts on its own.
-        let has_capacity = self.syncing.in_progress.len() + 1 < IN_PROGRESS_MAX;
+        let has_capacity = self.syncing.in_progress.len() + 1 < CONCURRENT_SYNCS_MAX;
         !is_backing_off && !is_in_progress && has_capacity
     }
 
@@ -153,26 +153,26 @@ impl Swim {
         if self.syncing.has_disagreed
             && let Some(index) = self.table.random_live(&mut self.rngs.heal)
         {
-            self.compare_tables(self.target_at(index));
+            self.start_sync(self.target_at(index));
         }
     }
 
     /// Starts a table comparison with another member, unless one has just started.
-    pub(super) fn compare_tables(&mut self, peer: Target) {
+    pub(super) fn start_sync(&mut self, peer: Target) {
         // A member without seeds depends on being contacted by others. It compares tables like all other
         // members.
-        let may_sync = matches!(
+        let is_participating = matches!(
             self.lifecycle,
             Lifecycle::Idle | Lifecycle::Active | Lifecycle::Isolated | Lifecycle::Joining
         );
-        if !may_sync
+        if !is_participating
             || self.now < self.syncing.not_before
-            || self.syncing.in_progress.len() >= IN_PROGRESS_MAX
+            || self.syncing.in_progress.len() >= CONCURRENT_SYNCS_MAX
         {
             return;
         }
-        let buckets = self.table.buckets().to_vec();
-        if self.start_call(peer, Purpose::Digest, Question::Digest(buckets)) {
+        let bucket_hashes = self.table.bucket_hashes().to_vec();
+        if self.start_call(peer, Purpose::Digest, Question::Digest(bucket_hashes)) {
             self.stats.syncs += 1;
             self.syncing.in_progress.push(peer);
             self.syncing.is_incomplete = false;
@@ -182,8 +182,8 @@ impl Swim {
 
     /// Removes a comparison that has finished or failed.
     pub(super) fn end_sync(&mut self, peer: Target) {
-        let is_same_peer = |other: &Target| other.address == peer.address;
-        if let Some(position) = self.syncing.in_progress.iter().position(is_same_peer) {
+        let has_same_address = |other: &Target| other.address == peer.address;
+        if let Some(position) = self.syncing.in_progress.iter().position(has_same_address) {
             self.syncing.in_progress.swap_remove(position);
         }
     }
@@ -191,7 +191,7 @@ impl Swim {
     /// Handles the failure of a comparison.
     pub(super) fn on_sync_failed(&mut self, peer: Target) {
         self.end_sync(peer);
-        if self.syncing.failed.len() == FAILED_MAX {
+        if self.syncing.failed.len() == FAILED_SYNCS_MAX {
             self.syncing.failed.pop_front();
         }
         let backoff_until = self.now + self.period().saturating_mul(BACKOFF_PERIODS);
@@ -200,24 +200,24 @@ impl Swim {
 
     /// Returns the entries in all buckets whose hashes differ from `remote_hashes`.
     pub(super) fn answer_digest(&mut self, remote_hashes: &[u64]) -> Answer {
-        let mut buckets = Vec::new();
+        let mut differing_buckets = Vec::new();
         let mut entries = Vec::new();
-        if remote_hashes.len() == BUCKETS {
+        if remote_hashes.len() == BUCKET_COUNT {
             // The first bucket is random, so that entries that do not fit are compared another time.
-            let first_bucket = to_usize(self.rngs.heal.below(to_u64(BUCKETS)));
-            let local_hashes = self.table.buckets();
-            for bucket in (0..BUCKETS).map(|step| (first_bucket + step) % BUCKETS) {
+            let first_bucket = to_usize(self.rngs.heal.below(to_u64(BUCKET_COUNT)));
+            let local_hashes = self.table.bucket_hashes();
+            for bucket in (0..BUCKET_COUNT).map(|step| (first_bucket + step) % BUCKET_COUNT) {
                 if remote_hashes[bucket] == local_hashes[bucket] {
                     continue;
                 }
-                if entries.len() >= ENTRIES_MAX {
+                if entries.len() >= SENT_ENTRIES_MAX {
                     break;
                 }
-                buckets.push(u8::try_from(bucket).expect("there are 256 buckets"));
-                entries.extend(self.table.bucket(bucket).map(|index| self.entry_summary(index)));
+                differing_buckets.push(u8::try_from(bucket).expect("there are 256 buckets"));
+                entries.extend(self.table.members_in_bucket(bucket).map(|index| self.entry_summary(index)));
             }
         }
-        Answer::Differences { buckets, known: entries }
+        Answer::Differences { buckets: differing_buckets, known: entries }
     }
 
     fn entry_summary(&self, index: MemberIndex) -> Known {
@@ -229,42 +229,43 @@ impl Swim {
     pub(super) fn handle_differences(
         &mut self,
         peer: Target,
-        mut buckets: Vec<u8>,
+        mut differing_buckets: Vec<u8>,
         mut remote_entries: Vec<Known>,
     ) {
-        buckets.sort_unstable();
-        buckets.dedup();
+        differing_buckets.sort_unstable();
+        differing_buckets.dedup();
         remote_entries.truncate(RECEIVED_ENTRIES_MAX);
         remote_entries.sort_unstable_by_key(|summary| summary.id);
         remote_entries.dedup_by_key(|summary| summary.id);
-        let mut wanted = Vec::new();
-        let mut cards = Vec::new();
-        let mut accused = Vec::new();
+        let mut wanted_ids = Vec::new();
+        let mut cards_to_send = Vec::new();
+        let mut dead_here = Vec::new();
         for remote in &remote_entries {
             match self.compare_entry(*remote, peer) {
                 EntryDiff::NoAction => {}
-                EntryDiff::RemoteIsNewer => wanted.push(remote.id),
-                EntryDiff::LocalIsNewer(index) => cards.extend(self.card_if_current(index)),
-                EntryDiff::DeadHere(epoch) => accused.push((remote.id, epoch)),
+                EntryDiff::RemoteIsNewer => wanted_ids.push(remote.id),
+                EntryDiff::LocalIsNewer(index) => cards_to_send.extend(self.card_if_current(index)),
+                EntryDiff::DeadHere(epoch) => dead_here.push((remote.id, epoch)),
             }
         }
         // Add the live members of these buckets that the peer does not know.
-        for bucket in buckets {
+        for bucket in differing_buckets {
             // Records that do not fit are sent in a later comparison, in which the peer starts at another bucket.
-            if cards.len() >= ENTRIES_MAX {
+            if cards_to_send.len() >= SENT_ENTRIES_MAX {
                 break;
             }
-            for index in self.table.bucket(usize::from(bucket)) {
+            for index in self.table.members_in_bucket(usize::from(bucket)) {
                 let entry = self.table.entry(index);
-                let is_mentioned =
+                let is_known_to_peer =
                     remote_entries.binary_search_by_key(&entry.id(), |summary| summary.id).is_ok();
-                if !is_mentioned && entry.state.is_live() {
-                    cards.extend(self.card_if_current(index));
+                if !is_known_to_peer && entry.state.is_live() {
+                    cards_to_send.extend(self.card_if_current(index));
                 }
             }
         }
-        let has_nothing_to_exchange = wanted.is_empty() && cards.is_empty() && accused.is_empty();
-        let question = Question::Exchange { wanted, cards, accused };
+        let has_nothing_to_exchange =
+            wanted_ids.is_empty() && cards_to_send.is_empty() && dead_here.is_empty();
+        let question = Question::Exchange { wanted: wanted_ids, cards: cards_to_send, accused: dead_here };
         if has_nothing_to_exchange || !self.start_call(peer, Purpose::Exchange, question) {
             self.end_sync(peer);
         }
@@ -285,10 +286,10 @@ impl Swim {
         let has_local_record = local_hash != NO_RECORD_HASH;
         let has_remote_record = remote_hash != NO_RECORD_HASH;
         let do_records_differ = has_local_record && has_remote_record && remote_hash != local_hash;
-        let is_disputed = remote.epoch == local_epoch && do_records_differ;
-        if is_disputed && local_state.is_live() && remote.state.is_live() {
+        let do_records_conflict = remote.epoch == local_epoch && do_records_differ;
+        if do_records_conflict && local_state.is_live() && remote.state.is_live() {
             // Only the owner knows which record is correct. A new epoch resolves the conflict.
-            self.accuse(remote.id, local_epoch);
+            self.queue_accusation(remote.id, local_epoch);
             return EntryDiff::NoAction;
         }
         if remote.state == State::Left && peer.id == Some(remote.id) {
@@ -304,7 +305,7 @@ impl Swim {
             (true, true) if remote.epoch < local_epoch => EntryDiff::LocalIsNewer(index),
             // Only the peer considers it dead.
             (true, false) if remote.epoch >= local_epoch => {
-                self.accuse(remote.id, remote.epoch);
+                self.queue_accusation(remote.id, remote.epoch);
                 EntryDiff::NoAction
             }
             (true, false) => EntryDiff::LocalIsNewer(index),
@@ -319,31 +320,36 @@ impl Swim {
     /// records.
     pub(super) fn answer_exchange(
         &mut self,
-        wanted: &[NodeId],
+        wanted_ids: &[NodeId],
         cards: Vec<Card>,
-        accused: Vec<(NodeId, Epoch)>,
-        from: NodeId,
+        dead_at_peer: Vec<(NodeId, Epoch)>,
+        sender_id: NodeId,
     ) -> Answer {
-        let dead_here = self.apply_cards(cards, Some(from));
-        self.accuse_all(accused);
-        let indexes = wanted.iter().take(RECEIVED_ENTRIES_MAX).filter_map(|id| self.table.find(*id));
+        let dead_here = self.apply_cards(cards, Some(sender_id));
+        self.queue_accusations(dead_at_peer);
+        let indexes = wanted_ids.iter().take(RECEIVED_ENTRIES_MAX).filter_map(|id| self.table.find(*id));
         let live = indexes.filter(|index| self.table.entry(*index).state.is_live());
         let cards = live.filter_map(|index| self.card_if_current(index)).collect();
         Answer::Exchanged { cards, accused: dead_here }
     }
 
-    pub(super) fn handle_exchanged(&mut self, peer: Target, cards: Vec<Card>, accused: Vec<(NodeId, Epoch)>) {
+    pub(super) fn handle_exchanged(
+        &mut self,
+        peer: Target,
+        cards: Vec<Card>,
+        dead_at_peer: Vec<(NodeId, Epoch)>,
+    ) {
         self.end_sync(peer);
         self.apply_cards(cards, peer.id);
-        self.accuse_all(accused);
+        self.queue_accusations(dead_at_peer);
     }
 
     /// Applies records from another table. Returns the members that are considered dead here in spite of them.
-    fn apply_cards(&mut self, cards: Vec<Card>, from: Option<NodeId>) -> Vec<(NodeId, Epoch)> {
+    fn apply_cards(&mut self, cards: Vec<Card>, sender_id: Option<NodeId>) -> Vec<(NodeId, Epoch)> {
         let should_gossip = cards.len() <= GOSSIPED_RECORDS_MAX;
         let mut dead_here = Vec::new();
         for card in cards.iter().take(RECEIVED_ENTRIES_MAX) {
-            let is_first_hand = from == Some(card.record.id);
+            let is_first_hand = sender_id == Some(card.record.id);
             self.apply_card(card, is_first_hand, should_gossip);
             if let Some(index) = self.table.find(card.record.id)
                 && let (State::Dead | State::Left, epoch) = self.state_and_epoch(index)
@@ -354,15 +360,15 @@ impl Swim {
         dead_here
     }
 
-    fn accuse_all(&mut self, accused: Vec<(NodeId, Epoch)>) {
-        for (id, epoch) in accused.into_iter().take(RECEIVED_ENTRIES_MAX) {
-            self.accuse(id, epoch);
+    fn queue_accusations(&mut self, accusations: Vec<(NodeId, Epoch)>) {
+        for (id, epoch) in accusations.into_iter().take(RECEIVED_ENTRIES_MAX) {
+            self.queue_accusation(id, epoch);
         }
     }
 
     /// Handles an accusation that `id` is dead as of `epoch`. The accused member is notified, unless it has a
     /// higher epoch.
-    pub(super) fn accuse(&mut self, id: NodeId, epoch: Epoch) {
+    pub(super) fn queue_accusation(&mut self, id: NodeId, epoch: Epoch) {
         if id == self.config.id {
             let accuser_id = None;
             let reply_to = None;
@@ -374,7 +380,10 @@ impl Swim {
         let is_plausible = epoch.is_plausible_accusation(Some(known_epoch), self.wall);
         if !is_plausible {
             self.stats.implausible += 1;
-        } else if state.is_live() && epoch >= known_epoch && self.syncing.accused.len() < ACCUSED_MAX {
+        } else if state.is_live()
+            && epoch >= known_epoch
+            && self.syncing.accused.len() < QUEUED_ACCUSATIONS_MAX
+        {
             self.syncing.accused.push_back((id, epoch));
         }
     }
@@ -400,9 +409,9 @@ impl Swim {
 
     /// Starts suspicions of notified members that have not refuted the accusation, a few per period.
     pub(super) fn suspect_unrefuted(&mut self) {
-        let limit = self.mass_suspicion_threshold();
+        let suspected_count_max = self.mass_suspicion_threshold();
         let mut suspected_count = 0;
-        while suspected_count < limit
+        while suspected_count < suspected_count_max
             && let Some(Notice { id, epoch, .. }) =
                 self.syncing.notified.pop_front_if(|notice| notice.deadline <= self.now)
         {

@@ -22,7 +22,7 @@ const TOMBSTONES_PER_MEMBER: usize = 4;
 
 /// Maximum number of accused members that wait to be notified. Above it, suspects get no notice before their
 /// timeout.
-const NOTICES_MAX: usize = 64;
+const FINAL_NOTICE_BACKLOG_MAX: usize = 64;
 /// Maximum number of recently dead members that still receive updates.
 const RECENT_DEATHS_MAX: usize = 64;
 
@@ -74,9 +74,9 @@ impl Swim {
         // A claim that another member passed on may be forged, with an epoch that the owner cannot exceed. So
         // it has to pass the stricter check.
         let known_epoch = known_index.map(|index| self.table.entry(index).epoch);
-        let is_hearsay = !is_first_hand;
+        let is_forwarded = !is_first_hand;
         let has_address = record.address.port() != 0;
-        if !record.epoch.is_plausible(is_hearsay, known_epoch, self.wall) || !has_address {
+        if !record.epoch.is_plausible(is_forwarded, known_epoch, self.wall) || !has_address {
             self.stats.implausible += 1;
             return;
         }
@@ -116,7 +116,7 @@ impl Swim {
             State::Alive => {}
             State::Suspect => {
                 self.emit(Event::Cleared(record.id));
-                self.grant_grace_period();
+                self.on_suspect_answered();
             }
             State::Dead | State::Left => self.emit(Event::Rejoined(record.id)),
         }
@@ -125,10 +125,11 @@ impl Swim {
         if had_address && old_record.address != record.address {
             self.emit(Event::AddressChanged(record.id));
         }
-        let attributes = |record: &Record| (record.metadata_version, record.metadata_hash, record.zone);
+        let metadata_and_zone =
+            |record: &Record| (record.metadata_version, record.metadata_hash, record.zone);
         // A member that restarts within a suspicion would otherwise cause no event.
         let has_restarted = old_record.boot != record.boot && had_address && old_state.is_live();
-        if attributes(&old_record) != attributes(record) || has_restarted {
+        if metadata_and_zone(&old_record) != metadata_and_zone(record) || has_restarted {
             self.emit(Event::Updated(record.id));
         }
         index
@@ -153,9 +154,15 @@ impl Swim {
         }
     }
 
-    /// Applies the claim of member `by` that `id` is a suspect. If `id` is this member, the refutation goes to `reply_to`.
-    pub(super) fn apply_suspect(&mut self, id: NodeId, epoch: Epoch, by: NodeId, reply_to: Option<Target>) {
-        if !self.admit_accusation(id, epoch, Some(by), reply_to) {
+    /// Applies the claim of member `accuser` that `id` is a suspect. If `id` is this member, the refutation goes to `reply_to`.
+    pub(super) fn apply_suspect(
+        &mut self,
+        id: NodeId,
+        epoch: Epoch,
+        accuser: NodeId,
+        reply_to: Option<Target>,
+    ) {
+        if !self.admit_accusation(id, epoch, Some(accuser), reply_to) {
             return;
         }
         // A member that is known only from a Dead or Left claim counts as unknown.
@@ -163,9 +170,9 @@ impl Swim {
         let verdict =
             check_claim(Claim::Suspect, epoch, known_index.map(|index| self.state_and_epoch(index)));
         match (verdict, known_index) {
-            (Verdict::Accept, Some(index)) => self.suspect(index, epoch, by, Cause::Silence),
+            (Verdict::Accept, Some(index)) => self.begin_suspicion(index, epoch, accuser, Cause::Silence),
             (Verdict::Confirm, Some(index)) => {
-                if self.suspicions.confirm(index, by) {
+                if self.suspicions.confirm(index, accuser) {
                     self.stats.confirmations += 1;
                     self.broadcasts.enqueue(&self.table, index);
                 }
@@ -183,15 +190,22 @@ impl Swim {
     }
 
     /// Starts a suspicion, or restarts it with a higher epoch.
-    pub(super) fn suspect(&mut self, index: MemberIndex, epoch: Epoch, by: NodeId, cause: Cause) {
+    pub(super) fn begin_suspicion(
+        &mut self,
+        index: MemberIndex,
+        epoch: Epoch,
+        accuser: NodeId,
+        cause: Cause,
+    ) {
         let entry = self.table.entry(index);
         let id = entry.id();
         let old_state = entry.state;
         let zone = self.table.zone(index);
         let held_until = if cause == Cause::Silence { self.update_mass_suspicion(zone) } else { None };
-        let accusation = Accusation { by, cause, zone, timeout_range: self.timeout_range(cause), held_until };
+        let accusation =
+            Accusation { by: accuser, cause, zone, timeout_range: self.timeout_range(cause), held_until };
         let now_seconds = self.now_seconds();
-        self.table.set(index, State::Suspect, epoch, now_seconds, &mut self.rngs.order);
+        self.table.set_state_and_epoch(index, State::Suspect, epoch, now_seconds, &mut self.rngs.order);
         self.suspicions.begin(index, accusation, self.now);
         self.stats.suspicions += 1;
         match old_state {
@@ -208,12 +222,13 @@ impl Swim {
     /// Returns the timeout range of a suspicion that begins now.
     fn timeout_range(&self, cause: Cause) -> TimeoutRange {
         let timing = &self.config.timing;
-        let member_count = self.table.cluster_size();
-        let timeout_min = timing.min_suspicion_timeout(member_count);
-        let timeout_max = timing.max_suspicion_timeout(member_count);
+        let cluster_size = self.table.cluster_size();
+        let timeout_min = timing.min_suspicion_timeout(cluster_size);
+        let timeout_max = timing.max_suspicion_timeout(cluster_size);
         let has_fixed_timeout = cause != Cause::Silence || !self.config.caution.confirmation;
-        let confirmations = if has_fixed_timeout { 0 } else { timing.required_confirmations(member_count) };
-        TimeoutRange::new(timeout_min, timeout_max, confirmations)
+        let required_confirmations =
+            if has_fixed_timeout { 0 } else { timing.required_confirmations(cluster_size) };
+        TimeoutRange::new(timeout_min, timeout_max, required_confirmations)
     }
 
     /// Applies a claim that `id` is dead. If `id` is this member, the refutation goes to `reply_to`.
@@ -227,14 +242,14 @@ impl Swim {
             (Verdict::Accept, Some(index)) => {
                 let is_delayed = self.delay_dead_claim(index, epoch);
                 if !is_delayed {
-                    self.declare_down(index, State::Dead, epoch);
+                    self.mark_dead_or_left(index, State::Dead, epoch);
                 }
             }
             (Verdict::Accept, None) => self.insert_tombstone(id, epoch, State::Dead),
             (Verdict::Doubt, Some(index)) if !self.config.caution.doubt => {
-                self.declare_down(index, State::Dead, epoch);
+                self.mark_dead_or_left(index, State::Dead, epoch);
             }
-            (Verdict::Doubt, _) => self.accuse(id, epoch),
+            (Verdict::Doubt, _) => self.queue_accusation(id, epoch),
             (Verdict::Ignore | Verdict::Confirm | Verdict::Incomplete, _) => {}
         }
     }
@@ -250,24 +265,30 @@ impl Swim {
             return false;
         }
         if epoch > self.table.entry(index).epoch {
-            self.suspect(index, epoch, self.config.id, Cause::PossiblyGone);
+            self.begin_suspicion(index, epoch, self.config.id, Cause::PossiblyGone);
             return true;
         }
         let is_first_report = self.suspicions.shorten_on_dead_claim(index, self.now + self.period());
         if is_first_report {
-            self.accuse(self.table.entry(index).id(), epoch);
+            self.queue_accusation(self.table.entry(index).id(), epoch);
         }
         true
     }
 
-    /// Applies a claim that `id` has left, which member `from` has sent.
-    pub(super) fn apply_left(&mut self, id: NodeId, epoch: Epoch, from: NodeId, reply_to: Option<Target>) {
+    /// Applies a claim that `id` has left, which member `sender_id` has sent.
+    pub(super) fn apply_left(
+        &mut self,
+        id: NodeId,
+        epoch: Epoch,
+        sender_id: NodeId,
+        reply_to: Option<Target>,
+    ) {
         if !self.admit_accusation(id, epoch, None, reply_to) {
             return;
         }
         let known_index = self.table.find(id);
-        if from != id {
-            self.apply_indirect_left(known_index, epoch, from);
+        if sender_id != id {
+            self.apply_forwarded_left(known_index, epoch, sender_id);
             return;
         }
         let verdict = check_claim(Claim::Left, epoch, known_index.map(|index| self.state_and_epoch(index)));
@@ -275,7 +296,7 @@ impl Swim {
             return;
         }
         match known_index {
-            Some(index) => self.declare_down(index, State::Left, epoch),
+            Some(index) => self.mark_dead_or_left(index, State::Left, epoch),
             None => self.insert_tombstone(id, epoch, State::Left),
         }
     }
@@ -284,18 +305,18 @@ impl Swim {
     ///
     /// Leaving is final, so other members must not be able to forge it. The member gets the shortest suspicion
     /// timeout to refute the claim, and has left if it does not.
-    fn apply_indirect_left(&mut self, known_index: Option<MemberIndex>, epoch: Epoch, from: NodeId) {
+    fn apply_forwarded_left(&mut self, known_index: Option<MemberIndex>, epoch: Epoch, sender_id: NodeId) {
         let Some(index) = known_index else { return };
         let (state, known_epoch) = self.state_and_epoch(index);
         let is_already_reported = self
             .suspicions
-            .accuser(index)
+            .latest_accuser(index)
             .is_some_and(|accuser| accuser.reported_left && known_epoch >= epoch);
         if !state.is_live() || epoch < known_epoch || is_already_reported {
             return;
         }
         self.stats.hearsay_goodbyes += 1;
-        self.suspect(index, epoch, from, Cause::ReportedLeft);
+        self.begin_suspicion(index, epoch, sender_id, Cause::ReportedLeft);
     }
 
     /// Returns whether a Suspect, Dead or Left claim is to be compared with the table.
@@ -326,12 +347,12 @@ impl Swim {
     }
 
     /// Marks a member as dead or left.
-    fn declare_down(&mut self, index: MemberIndex, state: State, epoch: Epoch) {
+    fn mark_dead_or_left(&mut self, index: MemberIndex, state: State, epoch: Epoch) {
         let old_state = self.table.entry(index).state;
         let id = self.table.entry(index).id();
         self.suspicions.end(index);
         let now_seconds = self.now_seconds();
-        self.table.set(index, state, epoch, now_seconds, &mut self.rngs.order);
+        self.table.set_state_and_epoch(index, state, epoch, now_seconds, &mut self.rngs.order);
         if old_state != state {
             match state {
                 State::Left => self.emit(Event::Left(id)),
@@ -342,7 +363,7 @@ impl Swim {
         let may_be_reachable = state == State::Dead && !self.table.entry(index).is_address_unknown();
         self.tombstones.add(id, epoch, self.now, expires_at, may_be_reachable);
         self.broadcasts.enqueue(&self.table, index);
-        self.limit_tombstones();
+        self.evict_excess_tombstones();
     }
 
     /// Stores a Dead or Left claim about an unknown member, so that older claims do not revive it.
@@ -358,22 +379,22 @@ impl Swim {
         let may_be_reachable = false;
         self.tombstones.add(id, epoch, self.now, self.now + self.config.timing.retention, may_be_reachable);
         self.broadcasts.enqueue(&self.table, index);
-        self.limit_tombstones();
+        self.evict_excess_tombstones();
     }
 
     /// Declares suspects dead when their timeout has expired, and notifies others whose timeout is close.
     pub(super) fn expire_suspicions(&mut self) {
-        while let Some(due) = self.suspicions.next_due(self.now) {
-            match due {
-                DueAction::Notify(index) => self.notify_suspect(index),
+        while let Some(action) = self.suspicions.pop_due_action(self.now) {
+            match action {
+                DueAction::Notify(index) => self.queue_final_notice(index),
                 DueAction::TimedOut { index, reported_left: true } => {
                     let epoch = self.table.entry(index).epoch;
-                    self.declare_down(index, State::Left, epoch);
+                    self.mark_dead_or_left(index, State::Left, epoch);
                 }
                 DueAction::TimedOut { index, reported_left: false } => {
                     self.stats.declared_dead += 1;
                     let epoch = self.table.entry(index).epoch;
-                    self.declare_down(index, State::Dead, epoch);
+                    self.mark_dead_or_left(index, State::Dead, epoch);
                 }
             }
         }
@@ -383,10 +404,10 @@ impl Swim {
     ///
     /// After a partition there may be thousands of suspects. Then only some are notified, and an answer from
     /// one of them gives all others more time.
-    fn notify_suspect(&mut self, index: MemberIndex) {
-        if self.config.caution.doubt && self.syncing.accused_count() < NOTICES_MAX {
+    fn queue_final_notice(&mut self, index: MemberIndex) {
+        if self.config.caution.doubt && self.syncing.queued_accusation_count() < FINAL_NOTICE_BACKLOG_MAX {
             let entry = self.table.entry(index);
-            self.accuse(entry.id(), entry.epoch);
+            self.queue_accusation(entry.id(), entry.epoch);
         }
     }
 
@@ -397,9 +418,9 @@ impl Swim {
         }
     }
 
-    fn limit_tombstones(&mut self) {
-        let limit = TOMBSTONE_CAPACITY_MIN.max(TOMBSTONES_PER_MEMBER * self.table.cluster_size());
-        while self.tombstones.by_expiry.len() > limit {
+    fn evict_excess_tombstones(&mut self) {
+        let capacity = TOMBSTONE_CAPACITY_MIN.max(TOMBSTONES_PER_MEMBER * self.table.cluster_size());
+        while self.tombstones.by_expiry.len() > capacity {
             self.remove_oldest_tombstone();
         }
     }

@@ -2,9 +2,9 @@
 
 use core::fmt;
 
-use super::cluster::{TestCluster, machine_factory};
+use super::cluster::{TestCluster, boxed_factory};
 use super::error::TestClusterError;
-use super::settings::{Configure, Settings};
+use super::settings::{ConfigureFn, Settings};
 use crate::application::state_machine::StateMachine;
 use crate::node::Config;
 
@@ -27,33 +27,33 @@ use crate::node::Config;
 /// ```
 #[must_use]
 pub struct TestClusterBuilder {
-    nodes: u64,
-    configure: Vec<Configure>,
+    node_count: u64,
+    configure: Vec<ConfigureFn>,
     allows_divergence: bool,
 }
 
 impl TestCluster {
-    /// Starts nodes with the IDs 1 to `nodes`, and waits until all of them are ready.
+    /// Starts nodes with the IDs 1 to `node_count`, and waits until all of them are ready.
     ///
-    /// `state_machine` is called for each start of a node. Locks and elections need a [`KeyValue`](crate::KeyValue), or your
+    /// `new_state_machine` is called for each start of a node. Locks and elections need a [`KeyValue`](crate::KeyValue), or your
     /// own state machine in a [`WithMap`](crate::kv::WithMap).
     ///
     /// # Errors
     ///
     /// Fails if tokio's clock is paused, if a node cannot start, or if one is not ready after 30 s.
     pub async fn start<S>(
-        nodes: u64,
-        state_machine: impl Fn() -> S + Send + Sync + 'static,
+        node_count: u64,
+        new_state_machine: impl Fn() -> S + Send + Sync + 'static,
     ) -> Result<TestCluster, TestClusterError>
     where
         S: StateMachine + Send + 'static,
     {
-        TestCluster::builder(nodes).start(move |_| state_machine()).await
+        TestCluster::builder(node_count).start(move |_| new_state_machine()).await
     }
 
     /// Returns a builder for a cluster with other settings, or whose state machines depend on the node ID.
-    pub fn builder(nodes: u64) -> TestClusterBuilder {
-        TestClusterBuilder { nodes, configure: Vec::new(), allows_divergence: false }
+    pub fn builder(node_count: u64) -> TestClusterBuilder {
+        TestClusterBuilder { node_count, configure: Vec::new(), allows_divergence: false }
     }
 }
 
@@ -75,39 +75,41 @@ impl TestClusterBuilder {
         TestClusterBuilder { allows_divergence: true, ..self }
     }
 
-    /// Starts the cluster like [`TestCluster::start`]. `state_machine` gets the ID of the node that starts.
+    /// Starts the cluster like [`TestCluster::start`]. `new_state_machine` gets the ID of the node that starts.
     ///
     /// # Errors
     ///
     /// Fails like [`TestCluster::start`].
     pub async fn start<S>(
         self,
-        state_machine: impl Fn(u64) -> S + Send + Sync + 'static,
+        new_state_machine: impl Fn(u64) -> S + Send + Sync + 'static,
     ) -> Result<TestCluster, TestClusterError>
     where
         S: StateMachine + Send + 'static,
     {
-        self.prepare(state_machine)?.start_all().await
+        self.prepare(new_state_machine)?.start_all().await
     }
 
     /// Reserves the ports, but starts no node.
     #[doc(hidden)]
     pub fn prepare<S>(
         self,
-        state_machine: impl Fn(u64) -> S + Send + Sync + 'static,
+        new_state_machine: impl Fn(u64) -> S + Send + Sync + 'static,
     ) -> Result<TestCluster, TestClusterError>
     where
         S: StateMachine + Send + 'static,
     {
-        let mut cluster =
-            TestCluster::new(Settings::new(self.nodes, self.configure)?, machine_factory(state_machine));
-        cluster.must_check_replicas = !self.allows_divergence;
+        let mut cluster = TestCluster::new(
+            Settings::new(self.node_count, self.configure)?,
+            boxed_factory(new_state_machine),
+        );
+        cluster.must_check_divergence = !self.allows_divergence;
         Ok(cluster)
     }
 }
 
 impl fmt::Debug for TestClusterBuilder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TestClusterBuilder").field("nodes", &self.nodes).finish_non_exhaustive()
+        f.debug_struct("TestClusterBuilder").field("nodes", &self.node_count).finish_non_exhaustive()
     }
 }

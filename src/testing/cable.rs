@@ -23,7 +23,7 @@ enum State {
     /// All datagrams are lost, in both directions.
     Cut,
     /// The process has ended. Its sockets leave the datagrams that arrive to the next process on the same port.
-    Removed,
+    Closed,
 }
 
 impl Cable {
@@ -37,14 +37,14 @@ impl Cable {
     /// Sets whether all datagrams are lost.
     pub fn set_cut(&self, is_cut: bool) {
         let mut state = lock(&self.0);
-        if *state != State::Removed {
+        if *state != State::Closed {
             *state = if is_cut { State::Cut } else { State::Connected };
         }
     }
 
     /// Disconnects the sockets permanently.
-    pub(super) fn remove(&self) {
-        *lock(&self.0) = State::Removed;
+    pub(super) fn close(&self) {
+        *lock(&self.0) = State::Closed;
     }
 
     fn state(&self) -> State {
@@ -73,7 +73,7 @@ impl AsyncUdpSocket for CabledSocket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        while self.cable.state() != State::Removed {
+        while self.cable.state() != State::Closed {
             let datagram_count = ready!(self.socket.poll_recv(context, buffers, meta))?;
             if self.cable.state() == State::Connected {
                 return Poll::Ready(Ok(datagram_count));
@@ -106,8 +106,8 @@ mod tests {
     #[test]
     fn healing_does_not_reconnect_a_removed_cable() {
         let cable = Cable::default();
-        cable.remove();
+        cable.close();
         cable.set_cut(false);
-        assert_eq!(cable.state(), State::Removed);
+        assert_eq!(cable.state(), State::Closed);
     }
 }

@@ -26,9 +26,9 @@ use crate::quic::{
 };
 
 /// Maximum time for which a call waits for the nodes.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time for which a shutdown waits until the nodes have hashed their states.
-const COMPARISON_TIMEOUT: Duration = Duration::from_secs(3);
+const STATE_HASH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between two checks while a call waits for the nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -79,27 +79,27 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// ```
 pub struct TestCluster {
     settings: Arc<Settings>,
-    new_machine: MachineFactory,
+    new_state_machine: StateMachineFactory,
     /// The nodes that the test has neither stopped nor crashed.
     processes: SortedMap<u64, Process>,
-    isolated: BTreeSet<u64>,
+    isolated_ids: BTreeSet<u64>,
     /// A start in progress. It continues if the call that has begun it is cancelled.
     pending_start: Option<PendingStart>,
     external_clients: Mutex<Vec<WeakClient>>,
     /// Whether a divergence fails the test. This is `false` if divergence is allowed, and after the replicas were checked.
-    pub(super) must_check_replicas: bool,
+    pub(super) must_check_divergence: bool,
 }
 
 impl TestCluster {
-    pub(super) fn new(settings: Settings, new_machine: MachineFactory) -> TestCluster {
+    pub(super) fn new(settings: Settings, new_state_machine: StateMachineFactory) -> TestCluster {
         TestCluster {
             settings: Arc::new(settings),
-            new_machine,
+            new_state_machine,
             processes: SortedMap::new(),
-            isolated: BTreeSet::new(),
+            isolated_ids: BTreeSet::new(),
             pending_start: None,
             external_clients: Mutex::default(),
-            must_check_replicas: true,
+            must_check_divergence: true,
         }
     }
 
@@ -199,7 +199,7 @@ impl TestCluster {
                 return Ok(leader);
             }
             let ids = Vec::from_iter(self.connected_processes().map(|(id, _)| id.value()));
-            deadline.wait(format!("the connected nodes {ids:?} have no leader")).await?;
+            deadline.sleep_or_time_out(format!("the connected nodes {ids:?} have no leader")).await?;
         }
     }
 
@@ -210,11 +210,11 @@ impl TestCluster {
     /// Fails after 30 s, with the reason why a node is not ready, or at once if one has halted or its application has stopped it.
     pub async fn wait_ready(&self) -> Result<(), TestClusterError> {
         let deadline = Deadline::start();
-        for (&id, process) in self.processes.iter().filter(|(id, _)| !self.isolated.contains(id)) {
+        for (&id, process) in self.processes.iter().filter(|(id, _)| !self.isolated_ids.contains(id)) {
             while let Some(not_ready_reason) =
                 process.not_ready_reason().await.map_err(|error| TestClusterError::Node { id, error })?
             {
-                deadline.wait(format!("node {id} is not ready ({not_ready_reason})")).await?;
+                deadline.sleep_or_time_out(format!("node {id} is not ready ({not_ready_reason})")).await?;
             }
         }
         Ok(())
@@ -252,7 +252,7 @@ impl TestCluster {
     ///
     /// Fails if the node cannot start.
     pub async fn restart(&mut self, id: u64) -> Result<(), TestClusterError> {
-        self.finish_start().await?;
+        self.finish_pending_start().await?;
         if self.processes.get(&id).is_some_and(Process::is_running) {
             self.stop(id).await?;
         }
@@ -260,11 +260,11 @@ impl TestCluster {
     }
 
     /// Replaces the state machine for all later [restarts](Self::restart), as the deployment of another binary does.
-    pub fn deploy<S>(&mut self, state_machine: impl Fn(u64) -> S + Send + Sync + 'static)
+    pub fn deploy<S>(&mut self, new_state_machine: impl Fn(u64) -> S + Send + Sync + 'static)
     where
         S: StateMachine + Send + 'static,
     {
-        self.new_machine = machine_factory(state_machine);
+        self.new_state_machine = boxed_factory(new_state_machine);
     }
 
     /// Drops all datagrams from and to a node and its clients, until [`heal`](Self::heal). That outlasts a restart.
@@ -274,8 +274,8 @@ impl TestCluster {
     /// Fails after 30 s without a leader.
     pub async fn isolate(&mut self, id: u64) -> Result<(), TestClusterError> {
         self.assert_exists(id);
-        self.finish_start().await?;
-        self.isolated.insert(id);
+        self.finish_pending_start().await?;
+        self.isolated_ids.insert(id);
         if let Some(process) = self.processes.get(&id) {
             process.cable.set_cut(true);
         }
@@ -284,7 +284,7 @@ impl TestCluster {
 
     /// Ends the isolation of all nodes. They reconnect within a few seconds; [`wait_ready`](Self::wait_ready) waits for that.
     pub fn heal(&mut self) {
-        self.isolated.clear();
+        self.isolated_ids.clear();
         for process in self.processes.values() {
             process.cable.set_cut(false);
         }
@@ -296,15 +296,15 @@ impl TestCluster {
     ///
     /// Fails if the replicas have diverged, or with the reason if a node had stopped by itself. All nodes are still shut down.
     pub async fn shutdown(mut self) -> Result<(), TestClusterError> {
-        let mut result = self.finish_start().await;
-        self.wait_for_comparison().await;
+        let mut result = self.finish_pending_start().await;
+        self.wait_for_state_hashes().await;
         // The clients need a quorum to release their locks.
         let clients = self.processes.values().flat_map(|process| process.control.clients());
         JoinSet::from_iter(clients.map(|client| async move { client.shutdown().await })).join_all().await;
         for id in Vec::from_iter(self.processes.keys().copied()) {
             result = result.and(self.stop_process(id).await);
         }
-        self.check_replicas().and(result)
+        self.check_divergence_once().and(result)
     }
 
     /// Starts a node with settings that `adjust` changes. Kills its earlier process, if there is one.
@@ -315,19 +315,19 @@ impl TestCluster {
         adjust: impl FnOnce(&mut NodeBuilder),
     ) -> Result<(), TestClusterError> {
         self.kill_process(id).await?;
-        let mut builder = self.settings.node(id)?;
+        let mut builder = self.settings.node_builder(id)?;
         adjust(&mut builder);
         let settings = Arc::clone(&self.settings);
         let cable = Cable::default();
-        cable.set_cut(self.isolated.contains(&id));
-        let new_machine = Arc::clone(&self.new_machine);
-        let start = move || Process::start(&settings, id, builder, new_machine(id), cable);
+        cable.set_cut(self.isolated_ids.contains(&id));
+        let new_state_machine = Arc::clone(&self.new_state_machine);
+        let start = move || Process::start(&settings, id, builder, new_state_machine(id), cable);
         self.pending_start = Some(PendingStart { id, task: spawn_blocking(start) });
-        self.finish_start().await
+        self.finish_pending_start().await
     }
 
     /// Waits for the start in progress, if there is one, and adds its process to the cluster.
-    async fn finish_start(&mut self) -> Result<(), TestClusterError> {
+    async fn finish_pending_start(&mut self) -> Result<(), TestClusterError> {
         let Some(pending_start) = &mut self.pending_start else { return Ok(()) };
         let id = pending_start.id;
         let join_result = (&mut pending_start.task).await;
@@ -337,13 +337,13 @@ impl TestCluster {
             Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
             Err(_) => return Err(TestClusterError::Node { id, error: RaftNodeError::Cancelled }),
         };
-        process.cable.set_cut(self.isolated.contains(&id));
+        process.cable.set_cut(self.isolated_ids.contains(&id));
         self.processes.insert(id, process);
         Ok(())
     }
 
     async fn stop_process(&mut self, id: u64) -> Result<(), TestClusterError> {
-        self.finish_start().await?;
+        self.finish_pending_start().await?;
         let mut result = Ok(());
         if let Some(process) = self.processes.get(&id) {
             result = process.control.stop().await;
@@ -354,7 +354,7 @@ impl TestCluster {
 
     async fn kill_process(&mut self, id: u64) -> Result<(), TestClusterError> {
         self.assert_exists(id);
-        self.finish_start().await?;
+        self.finish_pending_start().await?;
         if let Some(process) = self.processes.get(&id) {
             process.kill().await;
         }
@@ -363,21 +363,21 @@ impl TestCluster {
     }
 
     /// Waits until the connected nodes have hashed their latest state, if they can.
-    async fn wait_for_comparison(&self) {
-        let deadline = Instant::now() + COMPARISON_TIMEOUT;
+    async fn wait_for_state_hashes(&self) {
+        let deadline = Instant::now() + STATE_HASH_TIMEOUT;
         let is_hash_pending =
             || self.connected_processes().any(|(id, _)| self.settings.replicas.is_hash_pending(id));
         let can_compare =
-            || self.must_check_replicas && self.connected_processes().count() > 1 && self.has_quorum();
+            || self.must_check_divergence && self.connected_processes().count() > 1 && self.has_quorum();
         while can_compare() && is_hash_pending() && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Reports a divergence once.
-    fn check_replicas(&mut self) -> Result<(), TestClusterError> {
-        let must_check = self.must_check_replicas;
-        self.must_check_replicas = false;
+    fn check_divergence_once(&mut self) -> Result<(), TestClusterError> {
+        let must_check = self.must_check_divergence;
+        self.must_check_divergence = false;
         match self.settings.replicas.divergence() {
             Some(description) if must_check => Err(TestClusterError::Diverged { what: description }),
             Some(_) | None => Ok(()),
@@ -431,8 +431,10 @@ impl TestCluster {
 
     /// Returns the nodes that run and are not isolated.
     fn connected_processes(&self) -> impl Iterator<Item = (NodeId, &Process)> {
-        let connected =
-            self.processes.iter().filter(|(id, process)| process.is_running() && !self.isolated.contains(id));
+        let connected = self
+            .processes
+            .iter()
+            .filter(|(id, process)| process.is_running() && !self.isolated_ids.contains(id));
         connected.filter_map(|(id, process)| Some((NodeId::new(*id)?, process)))
     }
 
@@ -452,7 +454,7 @@ impl TestCluster {
 
 impl Drop for TestCluster {
     fn drop(&mut self) {
-        if let Err(error) = self.check_replicas()
+        if let Err(error) = self.check_divergence_once()
             && !std::thread::panicking()
         {
             panic!("{error}");
@@ -464,7 +466,7 @@ impl fmt::Debug for TestCluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TestCluster")
             .field("started", &Vec::from_iter(self.processes.keys()))
-            .field("isolated", &self.isolated)
+            .field("isolated", &self.isolated_ids)
             .finish_non_exhaustive()
     }
 }
@@ -476,13 +478,15 @@ struct PendingStart {
 }
 
 /// Creates the state machine of the node with this ID.
-type MachineFactory = Arc<dyn Fn(u64) -> BoxedMachine + Send + Sync>;
+type StateMachineFactory = Arc<dyn Fn(u64) -> BoxedMachine + Send + Sync>;
 
-pub(super) fn machine_factory<S>(state_machine: impl Fn(u64) -> S + Send + Sync + 'static) -> MachineFactory
+pub(super) fn boxed_factory<S>(
+    new_state_machine: impl Fn(u64) -> S + Send + Sync + 'static,
+) -> StateMachineFactory
 where
     S: StateMachine + Send + 'static,
 {
-    Arc::new(move |id| BoxedMachine::new(state_machine(id)))
+    Arc::new(move |id| BoxedMachine::new(new_state_machine(id)))
 }
 
 /// Limits the time of a loop that waits for the nodes.
@@ -490,13 +494,13 @@ struct Deadline(Instant);
 
 impl Deadline {
     fn start() -> Deadline {
-        Deadline(Instant::now() + TIMEOUT)
+        Deadline(Instant::now() + WAIT_TIMEOUT)
     }
 
     /// Waits until the next check. `description` describes the present state, for the error.
-    async fn wait(&self, description: String) -> Result<(), TestClusterError> {
+    async fn sleep_or_time_out(&self, description: String) -> Result<(), TestClusterError> {
         if Instant::now() >= self.0 {
-            return Err(TestClusterError::Timeout { what: description, waited: TIMEOUT });
+            return Err(TestClusterError::Timeout { what: description, waited: WAIT_TIMEOUT });
         }
         sleep(POLL_INTERVAL).await;
         Ok(())
@@ -512,8 +516,8 @@ mod tests {
 
     /// Returns a cluster whose only node is down, and panics when it starts.
     fn unstarted() -> TestCluster {
-        let new_machine = machine_factory(|_| -> KeyValue { panic!("no state machine") });
-        TestCluster::new(Settings::new(1, Vec::new()).unwrap(), new_machine)
+        let new_state_machine = boxed_factory(|_| -> KeyValue { panic!("no state machine") });
+        TestCluster::new(Settings::new(1, Vec::new()).unwrap(), new_state_machine)
     }
 
     #[tokio::test]
@@ -521,7 +525,7 @@ mod tests {
         let mut cluster = unstarted();
         cluster.isolate(1).await.unwrap();
         cluster.stop(1).await.unwrap();
-        assert!(cluster.isolated.contains(&1));
+        assert!(cluster.isolated_ids.contains(&1));
     }
 
     #[tokio::test]
@@ -536,7 +540,7 @@ mod tests {
         let start = tokio::spawn(core::future::pending());
         start.abort();
         cluster.pending_start = Some(PendingStart { id: 1, task: start });
-        let result = cluster.finish_start().await;
+        let result = cluster.finish_pending_start().await;
         assert_matches!(result, Err(TestClusterError::Node { id: 1, error: RaftNodeError::Cancelled }));
     }
 

@@ -42,13 +42,13 @@ impl Process {
             while port.socket.recv(&mut [0]).is_ok() {}
         }
         let socket = port.socket.try_clone()?;
-        let address = port.address;
+        let node_address = port.address;
         let socket_cable = cable.clone();
-        let open_socket = Arc::new(move |bind: SocketAddr| {
-            let environment = if bind == address {
+        let open_socket = Arc::new(move |bind_address: SocketAddr| {
+            let environment = if bind_address == node_address {
                 Environment::on(socket.try_clone()?)
             } else {
-                Environment::system(bind)
+                Environment::system(bind_address)
             };
             Ok(socket_cable.attach(environment?))
         });
@@ -64,9 +64,10 @@ impl Process {
             shared: Some(SharedSettings::default()),
             ..builder.into()
         };
-        let operator = OperatorSource::Supplied(Box::new(cluster_settings.credentials(Caller::Operator)?));
-        let directory = Some(Arc::clone(&cluster_settings.directory));
-        let node = RaftNode::launch(settings, operator, directory, Box::new((state_machine, observer)))
+        let operator_source =
+            OperatorSource::Supplied(Box::new(cluster_settings.credentials(Caller::Operator)?));
+        let temp_dir = Some(Arc::clone(&cluster_settings.temp_dir));
+        let node = RaftNode::launch(settings, operator_source, temp_dir, Box::new((state_machine, observer)))
             .map_err(|error| TestClusterError::Node { id, error })?;
         Ok(Process {
             control: node.control(),
@@ -107,7 +108,7 @@ impl Process {
 
     /// Ends the node and its clients without notifying the other nodes, and waits until it has released everything.
     pub(super) async fn kill(&self) {
-        self.cable.remove();
+        self.cable.close();
         self.control.kill();
         // A node that had halted is dead all the same.
         let _ = self.control.stopped().await;

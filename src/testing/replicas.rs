@@ -18,12 +18,12 @@ const FINGERPRINTS_MAX: usize = 10_000;
 
 /// The fingerprints that the nodes of one test have reported. Clones share them.
 #[derive(Clone, Default)]
-pub struct Replicas(Arc<Mutex<State>>);
+pub struct Replicas(Arc<Mutex<Checker>>);
 
 #[derive(Default)]
-struct State {
+struct Checker {
     /// The first report of each subject, by the last log index that its fingerprint covers.
-    reports: SortedMap<(LogIndex, Subject), Report>,
+    reports: SortedMap<(LogIndex, HashKind), Report>,
     /// For each running node, whether it has applied commands since it last hashed its state.
     is_hash_pending: SortedMap<NodeId, bool>,
     divergence: Option<String>,
@@ -31,7 +31,7 @@ struct State {
 
 /// What a comparison is about.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
-enum Subject {
+enum HashKind {
     /// The answers to the entries after this index.
     AnswersAfter(LogIndex),
     /// A node that has restored a snapshot has another range of answers, but must have the same state.
@@ -49,7 +49,12 @@ struct Report {
 impl Replicas {
     /// Returns the observer for one process of a node.
     pub fn observer<S: StateMachine>(&self, node: NodeId) -> impl Observer<S> + Send + use<S> {
-        Reporter { replicas: self.clone(), node, reported_fingerprints: Vec::new(), difference: None }
+        Reporter {
+            replicas: self.clone(),
+            node,
+            reported_fingerprints: Vec::new(),
+            suspected_divergence: None,
+        }
     }
 
     /// Describes the first divergence, if there is one.
@@ -64,30 +69,30 @@ impl Replicas {
     }
 }
 
-impl State {
-    fn add(&mut self, report: Report) {
+impl Checker {
+    fn add_report(&mut self, report: Report) {
         if report.fingerprint.has_answers() {
-            self.compare(Subject::AnswersAfter(report.fingerprint.after), report);
+            self.compare(HashKind::AnswersAfter(report.fingerprint.after), report);
         }
         if report.fingerprint.has_state() {
-            self.compare(Subject::State, report);
+            self.compare(HashKind::State, report);
         }
     }
 
-    fn compare(&mut self, subject: Subject, report: Report) {
+    fn compare(&mut self, kind: HashKind, report: Report) {
         let Report { node, fingerprint, .. } = report;
-        let first_report = self.reports.entry((fingerprint.until, subject)).or_insert(report);
+        let first_report = self.reports.entry((fingerprint.until, kind)).or_insert(report);
         if first_report.lineage != report.lineage {
             *first_report = report;
         }
-        let difference = match subject {
-            Subject::AnswersAfter(after) if fingerprint.has_other_answers(&first_report.fingerprint) => {
+        let difference = match kind {
+            HashKind::AnswersAfter(after) if fingerprint.has_other_answers(&first_report.fingerprint) => {
                 Some(format!("other answers between index {after} and {}", fingerprint.until))
             }
-            Subject::State if fingerprint.has_other_state(&first_report.fingerprint) => {
+            HashKind::State if fingerprint.has_other_state(&first_report.fingerprint) => {
                 Some(format!("another state at index {}", fingerprint.until))
             }
-            Subject::AnswersAfter(_) | Subject::State => None,
+            HashKind::AnswersAfter(_) | HashKind::State => None,
         };
         if let Some(difference) = difference {
             let other_party = if first_report.node == node {
@@ -109,13 +114,13 @@ struct Reporter {
     reported_fingerprints: Vec<Fingerprint>,
     /// The last difference that the node itself has reported. It counts only once the node is not ready because of it,
     /// since it may be only the order of a `HashMap`.
-    difference: Option<String>,
+    suspected_divergence: Option<String>,
 }
 
 impl<S: StateMachine> Observer<S> for Reporter {
     fn output(&mut self, _now: Instant, output: &Output) {
         if let Output::Event(Event::Diverged(difference)) = output {
-            self.difference = Some(difference.to_string());
+            self.suspected_divergence = Some(difference.to_string());
         }
     }
 
@@ -125,20 +130,20 @@ impl<S: StateMachine> Observer<S> for Reporter {
             return;
         }
         let fingerprints = node.fingerprints();
-        let mut state = lock(&self.replicas.0);
-        state.is_hash_pending.insert(self.node, node.awaits_comparison());
+        let mut checker = lock(&self.replicas.0);
+        checker.is_hash_pending.insert(self.node, node.awaits_comparison());
         for &fingerprint in
             fingerprints.iter().filter(|fingerprint| !self.reported_fingerprints.contains(fingerprint))
         {
-            state.add(Report { node: self.node, lineage: node.lineage(), fingerprint });
+            checker.add_report(Report { node: self.node, lineage: node.lineage(), fingerprint });
         }
         self.reported_fingerprints = fingerprints;
         // Only the nodes compare large states.
-        if self.difference.is_some()
-            && state.divergence.is_none()
+        if self.suspected_divergence.is_some()
+            && checker.divergence.is_none()
             && node.health().ready == Err(NotReady::Diverged)
         {
-            state.divergence = self.difference.take();
+            checker.divergence = self.suspected_divergence.take();
         }
     }
 }

@@ -22,15 +22,15 @@ use crate::raft::MEMBERS_MAX;
 const CLUSTER_NAME: &str = "test";
 
 /// Changes the configuration of a node.
-pub(super) type Configure = Box<dyn Fn(&mut Config) + Send + Sync>;
+pub(super) type ConfigureFn = Box<dyn Fn(&mut Config) + Send + Sync>;
 
 pub(super) struct Settings {
     /// A port stays bound while its node is down, so that no other test gets it.
     ports: SortedMap<u64, Port>,
-    pub(super) directory: Arc<TempDir>,
+    pub(super) temp_dir: Arc<TempDir>,
     pub(super) authority: Authority,
     pub(super) replicas: Replicas,
-    configure: Vec<Configure>,
+    configure: Vec<ConfigureFn>,
 }
 
 pub(super) struct Port {
@@ -39,7 +39,7 @@ pub(super) struct Port {
 }
 
 impl Settings {
-    pub(super) fn new(node_count: u64, configure: Vec<Configure>) -> Result<Settings, TestClusterError> {
+    pub(super) fn new(node_count: u64, configure: Vec<ConfigureFn>) -> Result<Settings, TestClusterError> {
         let limit = to_u64(MEMBERS_MAX);
         if !(1..=limit).contains(&node_count) {
             return Err(TestClusterError::Size { nodes: node_count, limit });
@@ -53,10 +53,10 @@ impl Settings {
             socket.set_nonblocking(true)?;
             ports.insert(id, Port { address: socket.local_addr()?, socket });
         }
-        let directory = Arc::new(TempDir::with_prefix("rivven-test-")?);
+        let temp_dir = Arc::new(TempDir::with_prefix("rivven-test-")?);
         Ok(Settings {
             ports,
-            directory,
+            temp_dir,
             authority: Authority::generate(CLUSTER_NAME)?,
             replicas: Replicas::default(),
             configure,
@@ -81,7 +81,7 @@ impl Settings {
     }
 
     pub(super) fn data_dir(&self, id: u64) -> PathBuf {
-        self.directory.path().join(format!("node-{id}"))
+        self.temp_dir.path().join(format!("node-{id}"))
     }
 
     pub(super) fn credentials(&self, caller: Caller) -> Result<Credentials, CredentialsError> {
@@ -89,11 +89,11 @@ impl Settings {
     }
 
     /// Returns the settings with which a node starts.
-    pub(super) fn node(&self, id: u64) -> Result<NodeBuilder, CredentialsError> {
-        let bind = self.port(id).address;
-        let node = NodeId::new(id).expect("there is no port 0");
+    pub(super) fn node_builder(&self, id: u64) -> Result<NodeBuilder, CredentialsError> {
+        let bind_address = self.port(id).address;
+        let node_id = NodeId::new(id).expect("there is no port 0");
         let peers = self.ids().filter(|peer| *peer != id).map(|peer| self.address(peer)).collect();
-        let mut config = Config::new(node, self.address(id), peers);
+        let mut config = Config::new(node_id, self.address(id), peers);
         // Many unoptimized clusters share the cores of a test host. That must not cause elections.
         config.timing.election_timeout = Duration::from_secs(1)..Duration::from_secs(2);
         config.timing.heartbeat_interval = Duration::from_millis(100);
@@ -104,20 +104,25 @@ impl Settings {
         for configure in &self.configure {
             configure(&mut config);
         }
-        Ok(NodeBuilder::new(config, bind, self.data_dir(id), self.credentials(Caller::Node(node))?))
+        Ok(NodeBuilder::new(
+            config,
+            bind_address,
+            self.data_dir(id),
+            self.credentials(Caller::Node(node_id))?,
+        ))
     }
 }
 
 /// Returns settings with which a node registers at once, is fenced soon after a crash, and is never held back for restarting often.
 fn controller_settings() -> controller::Settings {
-    let short = Duration::from_millis(100);
-    let long = Duration::from_secs(2);
+    let short_delay = Duration::from_millis(100);
+    let fencing_timeout = Duration::from_secs(2);
     controller::Settings {
-        beat_interval: short,
-        fence_delay: long,
-        silence_max: long,
-        unfence_hold: short,
-        unfence_hold_max: short,
+        beat_interval: short_delay,
+        fence_delay: fencing_timeout,
+        silence_max: fencing_timeout,
+        unfence_hold: short_delay,
+        unfence_hold_max: short_delay,
         ..controller::Settings::default()
     }
 }

@@ -41,8 +41,8 @@ use crate::base::rng::Stream;
 use crate::base::sorted_map::SortedMap;
 
 /// Number of buckets of the membership hash.
-pub(super) const BUCKETS: usize = 256;
-const BUCKETS_LOG2: u32 = 8;
+pub(super) const BUCKET_COUNT: usize = 256;
+const BUCKET_BITS: u32 = 8;
 /// Number of entries from which on the table keeps the hashes of its buckets.
 const BUCKET_CACHE_ENTRIES_MIN: usize = 512;
 /// Number of cells of the smallest hash table. The number is always a power of two.
@@ -62,8 +62,8 @@ impl MemberIndex {
     /// itself.
     pub(super) const OWN: MemberIndex = MemberIndex(NonZeroU32::MIN);
 
-    fn new(position: usize) -> MemberIndex {
-        let number = u32::try_from(position + 1).expect("there are fewer than 2^32 members");
+    fn new(raw_index: usize) -> MemberIndex {
+        let number = u32::try_from(raw_index + 1).expect("there are fewer than 2^32 members");
         MemberIndex(NonZeroU32::new(number).expect("one more than an index"))
     }
 
@@ -154,9 +154,9 @@ impl Details {
 }
 
 fn ip_tail_of(address: CompactAddress) -> [u8; 4] {
-    let mut host = [0; 4];
-    host.copy_from_slice(&address.ip[12..]);
-    host
+    let mut ip_tail = [0; 4];
+    ip_tail.copy_from_slice(&address.ip[12..]);
+    ip_tail
 }
 
 /// Table of all members that one member knows.
@@ -189,7 +189,7 @@ pub(super) struct Table {
 
 impl Table {
     /// Creates a table that contains only this member's own entry.
-    pub(super) fn new(own: &Record) -> Table {
+    pub(super) fn new(own_record: &Record) -> Table {
         let mut table = Table {
             entries: Vec::new(),
             details: Vec::new(),
@@ -205,8 +205,8 @@ impl Table {
             work: Cell::new(0),
         };
         let now_seconds = 0;
-        table.entries.push(Entry::of(own, State::Alive, now_seconds));
-        table.set_details(MemberIndex::OWN, Details::of(own));
+        table.entries.push(Entry::of(own_record, State::Alive, now_seconds));
+        table.set_details(MemberIndex::OWN, Details::of(own_record));
         table.add_to_cells(MemberIndex::OWN);
         table.toggle_in_hash(MemberIndex::OWN);
         table
@@ -231,13 +231,13 @@ impl Table {
         &self.live
     }
 
-    pub(super) fn dead(&self) -> &[MemberIndex] {
+    pub(super) fn dead_peers(&self) -> &[MemberIndex] {
         &self.dead
     }
 
-    /// Returns the index of the entry at `position`, if it holds a live member other than this one.
-    pub(super) fn live_at(&self, position: usize) -> Option<MemberIndex> {
-        let index = MemberIndex::new(position);
+    /// Returns the index of the entry at `raw_index`, if it holds a live member other than this one.
+    pub(super) fn live_at(&self, raw_index: usize) -> Option<MemberIndex> {
+        let index = MemberIndex::new(raw_index);
         let entry = self.entry(index);
         (index != MemberIndex::OWN && entry.id.is_some() && entry.state.is_live()).then_some(index)
     }
@@ -251,38 +251,38 @@ impl Table {
     }
 
     /// Returns the membership hash.
-    pub(super) fn hash(&self) -> u64 {
+    pub(super) fn membership_hash(&self) -> u64 {
         self.hash
     }
 
     /// Returns the hash of each bucket.
-    pub(super) fn buckets(&self) -> Cow<'_, [u64]> {
+    pub(super) fn bucket_hashes(&self) -> Cow<'_, [u64]> {
         if self.buckets.is_empty() {
-            Cow::Owned(self.compute_buckets())
+            Cow::Owned(self.compute_bucket_hashes())
         } else {
             Cow::Borrowed(&self.buckets)
         }
     }
 
-    fn compute_buckets(&self) -> Vec<u64> {
-        let mut buckets = vec![0; BUCKETS];
-        for (position, entry) in self.entries.iter().enumerate() {
+    fn compute_bucket_hashes(&self) -> Vec<u64> {
+        let mut bucket_hashes = vec![0; BUCKET_COUNT];
+        for (raw_index, entry) in self.entries.iter().enumerate() {
             if let Some(id) = entry.id
                 && entry.state.is_live()
             {
-                buckets[bucket_of(id)] ^= self.fingerprint(MemberIndex::new(position));
+                bucket_hashes[bucket_of(id)] ^= self.fingerprint(MemberIndex::new(raw_index));
             }
         }
-        buckets
+        bucket_hashes
     }
 
     /// Returns the number of accesses so far.
-    pub(super) fn work(&self) -> u64 {
+    pub(super) fn access_count(&self) -> u64 {
         self.work.get()
     }
 
     /// Returns the heap size in bytes.
-    pub(super) fn bytes(&self) -> usize {
+    pub(super) fn heap_bytes(&self) -> usize {
         self.entries.capacity() * size_of::<Entry>()
             + self.details.capacity() * size_of::<Details>()
             + (self.cells.capacity()
@@ -343,9 +343,11 @@ impl Table {
         let (halves, _) = ip.as_chunks::<8>();
         let ip_front = u64::from_le_bytes(halves[0]);
         let ip_back = u64::from_le_bytes(halves[1]);
-        let process = u64::from(entry.boot) << 32 | u64::from(entry.port) << 16 | u64::from(details.zone);
+        let boot_port_zone =
+            u64::from(entry.boot) << 32 | u64::from(entry.port) << 16 | u64::from(details.zone);
         let metadata = u64::from(details.metadata_version) << 32 | u64::from(details.metadata_hash);
-        let mixed = [ip_front, ip_back, process, metadata].into_iter().fold(0, |hash, part| mix(hash ^ part));
+        let mixed =
+            [ip_front, ip_back, boot_port_zone, metadata].into_iter().fold(0, |hash, part| mix(hash ^ part));
         u32::try_from(mixed >> 32).expect("the upper half fits").max(NO_RECORD_HASH + 1)
     }
 
@@ -373,10 +375,10 @@ impl Table {
         let index = self.free_indexes.pop().unwrap_or_else(|| MemberIndex::new(self.entries.len()));
         if index.as_usize() == self.entries.len() {
             if self.entries.len() == BUCKET_CACHE_ENTRIES_MIN {
-                self.buckets = self.compute_buckets();
+                self.buckets = self.compute_bucket_hashes();
             }
-            push(&mut self.entries, entry);
-            push(&mut self.positions, 0);
+            push_with_slow_growth(&mut self.entries, entry);
+            push_with_slow_growth(&mut self.positions, 0);
         } else {
             self.entries[index.as_usize()] = entry;
         }
@@ -392,7 +394,7 @@ impl Table {
     }
 
     /// Changes the state and the epoch of a member.
-    pub(super) fn set(
+    pub(super) fn set_state_and_epoch(
         &mut self,
         index: MemberIndex,
         state: State,
@@ -404,8 +406,8 @@ impl Table {
         if old_state.is_live() {
             self.toggle_in_hash(index);
         }
-        let changes_list = old_state.is_live() != state.is_live();
-        if changes_list {
+        let changes_liveness = old_state.is_live() != state.is_live();
+        if changes_liveness {
             self.remove_from_list(index);
         }
         let entry = &mut self.entries[index.as_usize()];
@@ -417,7 +419,7 @@ impl Table {
         if old_state != state {
             entry.since = now_seconds;
         }
-        if changes_list {
+        if changes_liveness {
             self.add_to_list(index, rng);
         } else if state.is_live() {
             self.toggle_in_hash(index);
@@ -492,15 +494,16 @@ impl Table {
     }
 
     /// Returns all members in one bucket, including dead ones and this one.
-    pub(super) fn bucket(&self, bucket: usize) -> impl Iterator<Item = MemberIndex> {
+    pub(super) fn members_in_bucket(&self, bucket: usize) -> impl Iterator<Item = MemberIndex> {
         // In a small hash table, several buckets share a cell.
         let cell_count = self.cells.len();
-        let start = bucket * cell_count / BUCKETS;
-        let end = ((bucket + 1) * cell_count).div_ceil(BUCKETS);
+        let home_start = bucket * cell_count / BUCKET_COUNT;
+        let home_end = ((bucket + 1) * cell_count).div_ceil(BUCKET_COUNT);
         // The cell of a member is its home cell or one after it, with no empty cell in between.
-        let following_cells = (end..start + self.cells.len()).map(|cell| cell & (self.cells.len() - 1));
+        let following_cells =
+            (home_end..home_start + self.cells.len()).map(|cell| cell & (self.cells.len() - 1));
         let in_following_cells = following_cells.map_while(|cell| self.cells[cell]);
-        let in_home_cells = (start..end).filter_map(|cell| self.cells[cell]);
+        let in_home_cells = (home_start..home_end).filter_map(|cell| self.cells[cell]);
         in_home_cells
             .chain(in_following_cells)
             .filter(move |index| bucket_of(self.entry(*index).id()) == bucket)
@@ -519,7 +522,7 @@ impl Table {
             for (position, index) in list.iter().enumerate() {
                 let entry = &self.entries[index.as_usize()];
                 assert_eq!(entry.state.is_live(), is_live, "node {} is among the wrong ones", entry.id());
-                assert_eq!(self.position(*index), position);
+                assert_eq!(self.list_position(*index), position);
                 assert_eq!(self.find(entry.id()), Some(*index));
                 if is_live {
                     hash ^= self.fingerprint(*index);
@@ -528,11 +531,11 @@ impl Table {
         }
         assert_eq!(hash, self.hash, "the membership hash is that of the live members");
         if !self.buckets.is_empty() {
-            assert_eq!(self.buckets, self.compute_buckets(), "the buckets make up the membership hash");
+            assert_eq!(self.buckets, self.compute_bucket_hashes(), "the buckets make up the membership hash");
         }
-        let in_zones = self.live.iter().filter(|index| self.zone(**index) != NO_ZONE).count();
+        let zoned_member_count = self.live.iter().filter(|index| self.zone(**index) != NO_ZONE).count();
         assert_eq!(
-            in_zones,
+            zoned_member_count,
             self.count_by_zone.values().sum::<usize>(),
             "each member is counted in its zone"
         );
@@ -542,11 +545,11 @@ impl Table {
         self.work.set(self.work.get() + 1);
     }
 
-    fn position(&self, index: MemberIndex) -> usize {
+    fn list_position(&self, index: MemberIndex) -> usize {
         to_usize(self.positions[index.as_usize()])
     }
 
-    fn set_position(&mut self, index: MemberIndex, position: usize) {
+    fn set_list_position(&mut self, index: MemberIndex, position: usize) {
         self.count_access();
         self.positions[index.as_usize()] =
             u32::try_from(position).expect("there are fewer than 2^32 members");
@@ -555,7 +558,7 @@ impl Table {
     fn swap_live(&mut self, a: usize, b: usize) {
         self.live.swap(a, b);
         for position in [a, b] {
-            self.set_position(self.live[position], position);
+            self.set_list_position(self.live[position], position);
         }
     }
 
@@ -585,16 +588,16 @@ impl Table {
     /// Adds a member to `live`, at a random position in the probe order, or to `dead`.
     fn add_to_list(&mut self, index: MemberIndex, rng: &mut Stream) {
         if !self.entry(index).state.is_live() {
-            self.set_position(index, self.dead.len());
-            push(&mut self.dead, index);
+            self.set_list_position(index, self.dead.len());
+            push_with_slow_growth(&mut self.dead, index);
             return;
         }
-        push(&mut self.live, index);
-        let last = self.live.len() - 1;
-        self.set_position(index, last);
+        push_with_slow_growth(&mut self.live, index);
+        let last_position = self.live.len() - 1;
+        self.set_list_position(index, last_position);
         // The member is probed in this round if its random position falls into the unprobed part.
         if random_position(rng, self.live.len()) <= self.unprobed_count {
-            self.swap_live(last, self.unprobed_count);
+            self.swap_live(last_position, self.unprobed_count);
             self.unprobed_count += 1;
         }
         self.toggle_in_hash(index);
@@ -603,11 +606,11 @@ impl Table {
 
     /// Removes a member from `live` or `dead`. The unprobed members stay at the front of `live`.
     fn remove_from_list(&mut self, index: MemberIndex) {
-        let mut position = self.position(index);
+        let mut position = self.list_position(index);
         if !self.entry(index).state.is_live() {
             self.dead.swap_remove(position);
             if let Some(moved_index) = self.dead.get(position).copied() {
-                self.set_position(moved_index, position);
+                self.set_list_position(moved_index, position);
             }
             return;
         }
@@ -628,9 +631,9 @@ impl Table {
     }
 
     fn remove_from_zone(&mut self, zone: u16) {
-        if let Some(size) = self.count_by_zone.get_mut(&zone) {
-            *size -= 1;
-            if *size == 0 {
+        if let Some(member_count) = self.count_by_zone.get_mut(&zone) {
+            *member_count -= 1;
+            if *member_count == 0 {
                 self.count_by_zone.remove(&zone);
             }
         }
@@ -646,8 +649,8 @@ impl Table {
     fn toggle_in_hash(&mut self, index: MemberIndex) {
         let fingerprint = self.fingerprint(index);
         self.hash ^= fingerprint;
-        if let Some(bucket) = self.buckets.get_mut(bucket_of(self.entries[index.as_usize()].id())) {
-            *bucket ^= fingerprint;
+        if let Some(bucket_hash) = self.buckets.get_mut(bucket_of(self.entries[index.as_usize()].id())) {
+            *bucket_hash ^= fingerprint;
         }
     }
 
@@ -689,9 +692,9 @@ impl Table {
     /// Doubles the hash table, and adds all entries to it.
     fn grow_cells(&mut self) {
         self.cells = vec![None; self.cells.len() * 2];
-        for position in 0..self.entries.len() {
-            if self.entries[position].id.is_some() {
-                self.add_to_cells(MemberIndex::new(position));
+        for raw_index in 0..self.entries.len() {
+            if self.entries[raw_index].id.is_some() {
+                self.add_to_cells(MemberIndex::new(raw_index));
             }
         }
     }
@@ -709,7 +712,7 @@ fn home_cell(id: NodeId, cell_count: usize) -> usize {
 }
 
 fn bucket_of(id: NodeId) -> usize {
-    to_usize(mix(id.value()) >> (64 - BUCKETS_LOG2))
+    to_usize(mix(id.value()) >> (64 - BUCKET_BITS))
 }
 
 /// Returns a random number in `0..bound`.
@@ -719,7 +722,7 @@ pub(super) fn random_position(rng: &mut Stream, bound: usize) -> usize {
 }
 
 /// Appends a value. A full array grows by an eighth, because doubling could waste half of the table's memory.
-fn push<T>(array: &mut Vec<T>, value: T) {
+fn push_with_slow_growth<T>(array: &mut Vec<T>, value: T) {
     if array.len() == array.capacity() {
         array.reserve_exact(array.len() / 8 + 4);
     }

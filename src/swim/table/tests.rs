@@ -39,8 +39,8 @@ fn two_entries_share_a_cache_line() {
 
 #[test]
 fn record_hash_is_stable_across_versions() {
-    assert_eq!(Table::new(&record(1, 1)).hash(), 0x8f78_15df_0654_2f61);
-    assert_eq!(Table::new(&detailed(2)).hash(), 0x8fd7_fdf7_1acc_b727);
+    assert_eq!(Table::new(&record(1, 1)).membership_hash(), 0x8f78_15df_0654_2f61);
+    assert_eq!(Table::new(&detailed(2)).membership_hash(), 0x8fd7_fdf7_1acc_b727);
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn a_record_is_returned_as_it_was_stored() {
     assert_eq!(places.map(|index| table.record(index)), [record(2, 1), record(3, 1)]);
     table.replace_record(last, &record(4, 2), State::Alive, 0, &mut rng);
     assert_eq!((table.record(last), table.zone_size(9), table.zone_size(0)), (record(4, 2), 0, 3));
-    table.set(last, State::Dead, Epoch::new(2), 0, &mut rng);
+    table.set_state_and_epoch(last, State::Dead, Epoch::new(2), 0, &mut rng);
     table.remove(last);
     assert_eq!(table.insert(&detailed(5), State::Alive, 0, &mut rng), last, "a free entry is used again");
     assert_eq!(table.record(last), detailed(5));
@@ -90,13 +90,14 @@ fn equal_tables_have_equal_hashes_and_others_differ_in_their_bucket() {
         tables[0].insert(&record(id, 1), State::Alive, 0, &mut rng);
         tables[1].insert(&record(101 - id, 1), State::Alive, 0, &mut rng);
     }
-    assert_eq!(tables[0].hash(), tables[1].hash());
+    assert_eq!(tables[0].membership_hash(), tables[1].membership_hash());
     let index = tables[0].find(NodeId::new(50).unwrap()).unwrap();
-    tables[0].set(index, State::Suspect, Epoch::new(1), 0, &mut rng);
-    assert_eq!(tables[0].hash(), tables[1].hash(), "a suspect is a member");
-    tables[0].set(index, State::Dead, Epoch::new(1), 0, &mut rng);
-    assert_ne!(tables[0].hash(), tables[1].hash());
-    let differing = (0..BUCKETS).filter(|i| tables[0].buckets()[*i] != tables[1].buckets()[*i]).count();
+    tables[0].set_state_and_epoch(index, State::Suspect, Epoch::new(1), 0, &mut rng);
+    assert_eq!(tables[0].membership_hash(), tables[1].membership_hash(), "a suspect is a member");
+    tables[0].set_state_and_epoch(index, State::Dead, Epoch::new(1), 0, &mut rng);
+    assert_ne!(tables[0].membership_hash(), tables[1].membership_hash());
+    let differing =
+        (0..BUCKET_COUNT).filter(|i| tables[0].bucket_hashes()[*i] != tables[1].bucket_hashes()[*i]).count();
     assert_eq!(differing, 1);
 }
 
@@ -114,17 +115,17 @@ proptest! {
             let epoch = Epoch::new(number);
             match (found, action) {
                 (None, _) => { table.insert(&record(id, number), State::Alive, 0, &mut rng); model.insert(id, State::Alive); }
-                (Some(index), 0) => { table.set(index, State::Dead, epoch, 0, &mut rng); model.insert(id, State::Dead); }
+                (Some(index), 0) => { table.set_state_and_epoch(index, State::Dead, epoch, 0, &mut rng); model.insert(id, State::Dead); }
                 (Some(index), 1) => { table.replace_record(index, &record(id, number), State::Alive, 0, &mut rng); model.insert(id, State::Alive); }
             (Some(index), 4) => { table.replace_record(index, &Record { zone: 1, ..record(id, number) }, State::Suspect, 0, &mut rng); model.insert(id, State::Suspect); }
             (Some(index), 5) => { table.replace_record(index, &Record { zone: 2, ..record(id, number) }, State::Dead, 0, &mut rng); model.insert(id, State::Dead); }
-                (Some(index), 2) => { table.set(index, State::Suspect, epoch, 0, &mut rng); model.insert(id, State::Suspect); }
+                (Some(index), 2) => { table.set_state_and_epoch(index, State::Suspect, epoch, 0, &mut rng); model.insert(id, State::Suspect); }
                 (Some(index), _) if !model[&id].is_live() => { table.remove(index); model.remove(&id); }
                 (Some(_), _) => { table.next_to_probe(&mut rng); }
             }
             table.assert_invariants();
         }
-        let in_buckets: usize = (0..BUCKETS).map(|bucket| table.bucket(bucket).count()).sum();
+        let in_buckets: usize = (0..BUCKET_COUNT).map(|bucket| table.members_in_bucket(bucket).count()).sum();
         prop_assert_eq!(in_buckets, model.len() + 1);
     }
 }

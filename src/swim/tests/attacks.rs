@@ -192,7 +192,7 @@ fn the_owner_of_a_falsified_record_publishes_it_again() {
     hears(&mut other, 10, 3, &[Update::Alive { record: record(2, 1), metadata: None }]);
     assert_ne!(swim.membership_hash(), other.membership_hash(), "it shows in every datagram");
     assert_ne!(swim.membership_hash(), hash);
-    let theirs = other.answer_digest(&[0; table::BUCKETS]);
+    let theirs = other.answer_digest(&[0; table::BUCKET_COUNT]);
     let call = comparison(&mut swim);
     swim.handle(at(21), Input::Answered { call, from: node(3), answer: theirs });
     assert!(is_told(&mut swim, 400));
@@ -253,7 +253,7 @@ fn accusation_is_forwarded_despite_matching_membership_hash() {
 fn queue_of_accused_members_is_bounded() {
     let mut swim = member(2);
     for _ in 0..70_000 {
-        swim.accuse(node(2), epoch(0));
+        swim.queue_accusation(node(2), epoch(0));
     }
-    assert_eq!(swim.syncing.accused_count(), 65_536);
+    assert_eq!(swim.syncing.queued_accusation_count(), 65_536);
 }

@@ -62,7 +62,7 @@ fn answer_that_is_behind_the_record_replaces_nothing_and_accuses_no_member() {
     let fetch = asked_for_metadata(&pass(&mut swim, 1_000))[0];
     announce(&mut swim, 1_001, 2, 2, b"short");
     answer(&mut swim, 1_002, fetch, 1, &[1; 200]);
-    assert_eq!((swim.metadata(node(2)), swim.syncing.accused_count()), (&b"short"[..], 0));
+    assert_eq!((swim.metadata(node(2)), swim.syncing.queued_accusation_count()), (&b"short"[..], 0));
 }
 
 #[test]

@@ -618,7 +618,7 @@ fn probe_of_a_forgotten_member_ends_without_a_suspicion_if_its_address_is_reused
 fn comparison_that_cannot_send_its_exchange_frees_only_its_own_slot() {
     let mut swim = member(3);
     let [peer, other] = [2, 3].map(|id| swim.target_of(node(id)).unwrap());
-    swim.compare_tables(peer);
+    swim.start_sync(peer);
     while swim.start_call(other, state::Purpose::Ping { sequence: 0 }, Question::Ping) {}
     for (from, in_progress) in [(other, 1), (peer, 0)] {
         swim.handle_differences(from, (0..=u8::MAX).collect(), Vec::new());
