@@ -16,7 +16,7 @@
 //! Decoding does not panic on any input. A body is limited to [`FRAME_BYTES_MAX`], and [`codec`] limits what decoding
 //! it can allocate.
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -31,7 +31,8 @@ pub const VERSION: u8 = 1;
 pub const HEADER_BYTES: usize = 12;
 /// Maximum length of a body in bytes.
 pub const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Maximum size of a request in bytes. Nodes send each other longer frames: snapshots, and records of many batches.
+/// Maximum size of a request in bytes: 4 MiB, and 64 KiB of headroom. Replies and messages between nodes, such as
+/// snapshots, may use the full [`FRAME_BYTES_MAX`].
 pub(crate) const REQUEST_BYTES_MAX: usize = FRAME_BYTES_MAX / 4 + 64 * 1024;
 
 /// Content of one frame.
@@ -116,7 +117,7 @@ pub enum Decoded {
     },
 }
 
-/// Memory for a short body, or for the part of a long one that its estimated length does not include.
+/// Estimated length of a message's body, without any Raft entries in it.
 const MESSAGE_BASE_BYTES: usize = 64;
 
 const KIND_MESSAGE: u8 = 1;
@@ -136,9 +137,10 @@ impl Frame {
         Ok(Bytes::from(bytes))
     }
 
-    /// Appends the frame to `bytes`, which are unchanged if its body is longer than `body_bytes_max`.
+    /// Appends the frame to `bytes`. Fails, and leaves `bytes` unchanged, if the body is longer than `body_bytes_max`.
     pub(crate) fn encode_into(&self, bytes: &mut Vec<u8>, body_bytes_max: usize) -> Result<(), WireError> {
         let frame_start = bytes.len();
+        // The header is filled in once the body is known.
         bytes.extend_from_slice(&[0; HEADER_BYTES]);
         let kind = match self {
             Frame::Message(message) => {
@@ -154,23 +156,26 @@ impl Frame {
                 KIND_REPLY
             }
         };
-        let (header, body) = bytes[frame_start..].split_at_mut(HEADER_BYTES);
+        let (mut header, body) = bytes[frame_start..].split_at_mut(HEADER_BYTES);
         let length = body.len();
-        let encoded_length = match u32::try_from(length) {
-            Ok(encoded_length) if length <= body_bytes_max => encoded_length,
+        let length_field = match u32::try_from(length) {
+            Ok(length_field) if length <= body_bytes_max => length_field,
             Ok(_) | Err(_) => {
                 bytes.truncate(frame_start);
                 return Err(WireError::TooLong { length });
             }
         };
-        header[..4].copy_from_slice(&[VERSION, kind, 0, 0]);
-        header[4..8].copy_from_slice(&encoded_length.to_le_bytes());
-        header[8..].copy_from_slice(&checksum(body).to_le_bytes());
+        let reserved = 0;
+        header.put_u8(VERSION);
+        header.put_u8(kind);
+        header.put_u16_le(reserved);
+        header.put_u32_le(length_field);
+        header.put_u32_le(checksum(body));
         Ok(())
     }
 
-    /// Returns the length of the body of a request or a reply, and estimates that of a message. To measure a message with
-    /// many entries would take longer than to let the memory grow.
+    /// Returns the capacity to reserve for the body. It is exact for a request or a reply, and an estimate for a message,
+    /// because measuring a message with many entries takes longer than growing the buffer.
     pub(crate) fn estimated_body_bytes(&self) -> usize {
         match self {
             Frame::Request { id, request } => codec::encoded_length(&(id, request)),
@@ -180,8 +185,9 @@ impl Frame {
         }
     }
 
+    /// Decodes a body. Returns `None` if its kind is unknown.
     fn decode_body(kind: u8, body: &[u8]) -> Result<Option<Frame>, CodecError> {
-        Ok(Some(match kind {
+        let frame = match kind {
             KIND_MESSAGE => Frame::Message(codec::decode(body)?),
             KIND_REQUEST => {
                 let (id, request) = codec::decode(body)?;
@@ -192,7 +198,8 @@ impl Frame {
                 Frame::Reply { id, reply }
             }
             _ => return Ok(None),
-        }))
+        };
+        Ok(Some(frame))
     }
 }
 
@@ -202,13 +209,14 @@ impl Frame {
 ///
 /// Fails if the bytes are not a valid frame.
 pub fn decode(buffer: &mut BytesMut) -> Result<Decoded, WireError> {
-    let Some(header) = buffer.first_chunk::<HEADER_BYTES>() else {
+    let Some(mut header) = buffer.get(..HEADER_BYTES) else {
         return Ok(Decoded::Incomplete { missing: HEADER_BYTES - buffer.len() });
     };
-    let [version, kind, r0, r1, l0, l1, l2, l3, c0, c1, c2, c3] = *header;
-    let reserved = u16::from_le_bytes([r0, r1]);
-    let length = to_usize(u32::from_le_bytes([l0, l1, l2, l3]));
-    let expected_checksum = u32::from_le_bytes([c0, c1, c2, c3]);
+    let version = header.get_u8();
+    let kind = header.get_u8();
+    let reserved = header.get_u16_le();
+    let length = to_usize(header.get_u32_le());
+    let expected_checksum = header.get_u32_le();
     if version != VERSION {
         return Err(WireError::Version { found: version });
     }
@@ -238,6 +246,7 @@ fn verify_and_decode_body(kind: u8, body: &[u8], expected_checksum: u32) -> Resu
     }
 }
 
+/// Returns the low 32 bits of the body's XXH3-64 hash.
 fn checksum(body: &[u8]) -> u32 {
     let [b0, b1, b2, b3, ..] = xxh3_64(body).to_le_bytes();
     u32::from_le_bytes([b0, b1, b2, b3])

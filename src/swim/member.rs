@@ -18,7 +18,7 @@
 //! * Left is final for the generation that announced it: no Alive claim of that generation revives the member.
 
 use core::fmt;
-use core::net::{IpAddr, Ipv6Addr, SocketAddr};
+use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
@@ -76,6 +76,29 @@ pub struct Record {
     pub metadata_hash: u32,
 }
 
+impl Record {
+    /// Returns the placeholder for a member that is known only from a Dead or Left claim.
+    pub(super) fn without_address(id: NodeId, epoch: Epoch) -> Record {
+        Record {
+            id,
+            epoch,
+            address: SocketAddr::from((Ipv4Addr::UNSPECIFIED, NO_PORT)),
+            boot: 0,
+            zone: NO_ZONE,
+            metadata_version: NO_METADATA_VERSION,
+            metadata_hash: 0,
+        }
+    }
+
+    pub(super) fn has_address(&self) -> bool {
+        self.address.port() != NO_PORT
+    }
+}
+
+/// Port of a member whose address is unknown.
+pub(super) const NO_PORT: u16 = 0;
+/// [`Record::zone`] of a member that has no failure domain.
+pub(super) const NO_ZONE: u16 = 0;
 /// [`Record::metadata_version`] of a member that has published no metadata.
 pub(super) const NO_METADATA_VERSION: u32 = 0;
 

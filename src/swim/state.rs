@@ -1,6 +1,9 @@
-//! The state of each activity of a member. The module of the activity has its logic.
+//! The state of each part of the protocol. The logic is in the module of that part, such as [`probe`](super::probe).
 //!
-//! A flight recording contains these types, as part of the image of a node.
+//! These types are serialized when a flight recording saves the state of a node.
+//!
+//! A *period* is SWIM's protocol period, in which a member sends one probe. An [`Epoch`] extends SWIM's incarnation
+//! number. A *boot number* differs on every start of a member, and so identifies one of its processes.
 
 use core::num::NonZeroU32;
 use core::time::Duration;
@@ -26,16 +29,17 @@ pub(super) struct LocalMember {
     pub(super) stale_accusation_answered_at: Option<Instant>,
     /// Time of the last `Event::IdConflict`, which is emitted at most once per period.
     pub(super) conflict_reported_at: Option<Instant>,
-    /// Source of the last Alive claim with this member's ID that it did not make, if there was one.
+    /// Source of the last Alive claim that had this member's ID, but was not made by this process.
     pub(super) duplicate: Option<DuplicateProcess>,
 }
 
-/// Another process that uses this member's ID, or this member's own past.
+/// Another process with this member's ID. It is either still running, or an earlier run of this member.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct DuplicateProcess {
+    /// Boot number of the other process.
     pub(super) boot: u32,
     pub(super) relative_start: RelativeStart,
-    /// This member's epoch after it exceeded that of the other process.
+    /// Epoch with which this member last refuted a claim of the other process.
     pub(super) refutation_epoch: Epoch,
     /// Number of refutations after the first.
     pub(super) refutation_count: u32,
@@ -43,18 +47,17 @@ pub(super) struct DuplicateProcess {
     pub(super) backoff_until: Instant,
 }
 
-/// Start time of another process with this ID, relative to this one. Derived from its first claim with a higher
-/// epoch.
+/// Start time of a [`DuplicateProcess`], relative to the start of this process. It is derived from the generation (the
+/// start time in seconds) in the epoch of the duplicate's first claim.
 ///
-/// Of two processes, at most one considers the other one later, and at most one considers the other one
-/// earlier. So they never both give way.
+/// Two processes never both consider the other one later, or both earlier, so at most one of them loses an ID conflict.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) enum RelativeStart {
     /// The other process was already running: it has this member's generation, with a higher incarnation.
     Earlier,
-    /// Its first epoch has the same generation as this member's.
+    /// The other process has this member's generation, and incarnation 0.
     InTheSameSecond,
-    /// Its generation is later.
+    /// The other process has a later generation.
     Later,
 }
 
@@ -71,7 +74,7 @@ pub(super) struct Probing {
     pub(super) current: Option<Probe>,
     /// Sequence number of the last ping.
     pub(super) sequence: u32,
-    /// The local health score (Lifeguard's LHM). 0 is healthy.
+    /// Local health score (Lifeguard's local health multiplier). 0 is healthy, and a higher score slows probing down.
     pub(super) awareness: u32,
     /// `None` before the first ack.
     pub(super) round_trip: Option<RoundTrip>,
@@ -87,21 +90,24 @@ pub(super) struct RecentSender {
     pub(super) received_at: Instant,
 }
 
-/// A probe of the member `id`, which waits for an ack.
+/// A probe that waits for an ack.
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct Probe {
+    /// Destination of the ping.
     pub(super) to: Target,
+    /// ID of the probed member, the *target*.
     pub(super) id: NodeId,
     /// Epoch of the target at the start of the probe. If the target has announced a higher one since, a failure
     /// of the probe is ignored.
     pub(super) epoch: Epoch,
     pub(super) sequence: u32,
     pub(super) started_at: Instant,
-    /// Time at which helpers are asked; `None` once they have been.
+    /// Time at which other members are asked to ping the target (SWIM's ping-req); `None` once they have been asked.
     pub(super) indirect_probe_at: Option<Instant>,
     pub(super) deadline: Instant,
-    /// Members that were asked to ping the target. The first `nack_count` of them have sent a nack.
+    /// Members that were asked to ping the target. A helper that sends a nack moves to the front.
     pub(super) helpers: Vec<NodeId>,
+    /// Number of members at the front of `helpers` that have sent a nack.
     pub(super) nack_count: u32,
 }
 
@@ -112,7 +118,7 @@ pub(super) struct RoundTrip {
     pub(super) variation: u64,
 }
 
-/// Pings in progress for other members.
+/// Indirect probes that this member is carrying out as a helper of other members.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Relays {
     pub(super) pending: VecDeque<Relay>,
@@ -124,6 +130,7 @@ pub(super) struct Relay {
     /// Sequence number of this member's ping to the target.
     pub(super) sequence: u32,
     pub(super) requester: Target,
+    /// Sequence number of the requester's probe, which the forwarded ack or the nack carries.
     pub(super) requester_sequence: u32,
     pub(super) target: NodeId,
     /// Time at which a nack is sent; `None` once it has been.
@@ -131,7 +138,7 @@ pub(super) struct Relay {
     pub(super) expires_at: Instant,
 }
 
-/// Number of accusers that are remembered: the first, and as many as can shorten a suspicion.
+/// Number of accusers that a suspicion remembers: the one that started it, and those that confirm it.
 pub(super) const ACCUSERS_MAX: usize = 1 + CONFIRMATIONS_MAX;
 
 /// Range of a suspicion timeout.
@@ -139,26 +146,26 @@ pub(super) const ACCUSERS_MAX: usize = 1 + CONFIRMATIONS_MAX;
 pub(super) struct TimeoutRange {
     pub(super) min_ms: u32,
     pub(super) max_ms: u32,
-    /// k: number of confirmations that reduce the timeout to the shortest. With 0, it is the shortest from the
-    /// start.
+    /// Number of confirmations that reduce the timeout from `max_ms` to `min_ms` (Lifeguard's k). If this is 0, the
+    /// timeout is always `min_ms`.
     pub(super) confirmations: u8,
 }
 
 /// Reason for a suspicion.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) enum Cause {
-    /// The member did not answer. It has the longest timeout, which each confirmation shortens.
+    /// The suspect did not answer a probe. The suspicion starts with the maximum timeout, which confirmations shorten.
     Silence,
-    /// The member may be gone: another one answers at its address, or it was reported dead with a newer epoch.
+    /// Another member answers at the suspect's address, or the suspect was reported dead with a newer epoch.
     PossiblyGone,
-    /// Another member reports that this one has left. That is accepted if the member does not refute it.
+    /// Another member reports that the suspect has left. The report is accepted unless the suspect refutes it.
     ReportedLeft,
 }
 
-/// A suspicion.
+/// The suspicion of one member.
 ///
-/// After a partition there are as many as half the cluster has members, so this struct is kept small. Times are
-/// stored in milliseconds since its start, rounded up.
+/// After a network partition, half of the cluster can be suspected, so this struct is kept small. Deadlines are stored
+/// as milliseconds since `started_at`, rounded up.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Suspicion {
     pub(super) started_at: Instant,
@@ -171,22 +178,22 @@ pub(super) struct Suspicion {
     pub(super) cause: Cause,
     /// Failure domain of the suspect.
     pub(super) zone: u16,
-    /// The suspect has been notified that its time is almost up.
+    /// Whether the final notice, which warns the suspect shortly before the timeout, has been issued.
     pub(super) is_notified: bool,
-    /// Earliest timeout, in milliseconds since the start, after another member reported the suspect dead, or after another suspect answered.
+    /// End of the grace period, before which the suspicion does not time out. A suspect is granted one at most once:
+    /// when another member reports it dead, or when another suspect answers.
     pub(super) grace_until_ms: Option<NonZeroU32>,
-    /// Earliest timeout due to a mass suspicion, in milliseconds since the start. Confirmations cannot shorten it.
+    /// End of the [`MassSuspicion`], in milliseconds since `started_at`. The suspicion does not time out before it.
     pub(super) held_until: Option<NonZeroU32>,
 }
 
-/// Suspicions, indexed by table position.
+/// Map from a [`MemberIndex`] to the member's suspicion, stored as a sparse set.
 ///
-/// During a mass suspicion, each update needs a lookup, so a lookup takes two memory accesses and no search.
-/// When the last suspicion ends, only the index is kept, so that the next one needs no new index.
+/// During a mass suspicion, each update needs a lookup, which takes two memory accesses and no search. When the last
+/// suspicion ends, `entries` is freed, and `slots` is kept for the next one.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct SuspicionSlab {
-    /// Index in `entries` of the suspicion of each table position. An index beyond the end of `entries` means that
-    /// there is none.
+    /// For each member index, the position of its suspicion in `entries`, or `NO_SLOT` if the member is no suspect.
     pub(super) slots: Vec<u32>,
     pub(super) entries: Vec<(MemberIndex, Suspicion)>,
 }
@@ -195,6 +202,7 @@ pub(super) struct SuspicionSlab {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Suspicions {
     pub(super) by_member: SuspicionSlab,
+    /// The suspects, ordered by the time of their next action: the final notice or the timeout.
     pub(super) by_due_time: BTreeSet<(Instant, MemberIndex)>,
     /// Number of suspects in each failure domain.
     pub(super) count_by_zone: SortedMap<u16, usize>,
@@ -202,18 +210,20 @@ pub(super) struct Suspicions {
     pub(super) notice_period: Duration,
 }
 
-/// State of a mass suspicion.
+/// State of a [mass suspicion](super::mass_suspicion): so many members are suspects that the network has probably failed.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct MassSuspicion {
-    /// End of the mass suspicion; `None` if there is none. No silent suspect is declared dead before it.
+    /// End of the mass suspicion; `None` if there is none. No suspicion with [`Cause::Silence`] times out before it.
     pub(super) until: Option<Instant>,
     /// Number of suspects when it began.
     pub(super) initial_suspect_count: usize,
-    /// A suspect answered shortly before the end, and the end was postponed.
+    /// Whether `until` was postponed because a suspect answered shortly before it. That happens at most once.
     pub(super) is_extended: bool,
 }
 
-/// State of a roll call. It counts time in rounds of one period, so a pause of this process does not count as silence.
+/// State of a [roll call](super::roll_call), which pings ("calls") the members in batches to detect a mass failure.
+///
+/// It counts time in rounds of one period, so a pause of this process does not count as silence.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct RollCall {
     /// Start of the next round; `None` if there is no roll call.
@@ -222,17 +232,19 @@ pub(super) struct RollCall {
     pub(super) round: u32,
     /// Maximum suspicion timeout when the roll call began.
     pub(super) timeout: Duration,
-    /// `None` once no further members are called. Those that are silent are still followed up.
+    /// `None` once no further members are called. The members in `silent` are still pinged again, or suspected.
     pub(super) pass: Option<Pass>,
     /// Whether a probe has succeeded only over a stream, and no datagram has arrived since. Silence then proves nothing.
     pub(super) are_datagrams_blocked: bool,
     /// Members that were called and have not answered.
     pub(super) silent: SortedMap<NodeId, Silence>,
-    /// The same members, ordered by the round of their next ping or their suspicion.
+    /// The members in `silent`, ordered by the round of their next ping or their suspicion.
     pub(super) by_due_round: BTreeSet<(u32, NodeId)>,
 }
 
-/// A pass over the table, with a random start and stride. Neighbors in the table joined together, and often fail together.
+/// Progress of a roll call through the table.
+///
+/// It has a random start and stride, because neighbors in the table joined together, and often fail together.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Pass {
     /// Position of the entry that was read last.
@@ -243,6 +255,7 @@ pub(super) struct Pass {
     pub(super) index_bound: usize,
     /// Number of entries that are still to be read.
     pub(super) remaining: usize,
+    /// Number of members that were pinged in this pass.
     pub(super) called_count: usize,
     pub(super) answer_count: usize,
 }
@@ -255,15 +268,15 @@ pub(super) struct Silence {
     /// Round of the first ping.
     pub(super) first_round: u32,
     pub(super) ping_count: u32,
-    /// Round of the next action.
+    /// Round in which the member is pinged again, or suspected.
     pub(super) due_round: u32,
 }
 
-/// Members that are dead or have left, in order to remove them from the table later. Recently dead members
-/// still receive updates for a while.
+/// Members that are dead or have left, and are still in the table.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Tombstones {
     pub(super) by_expiry: VecDeque<Tombstone>,
+    /// The latest deaths, oldest first. These members still receive gossip for a while, in case they are alive.
     pub(super) recent_deaths: VecDeque<RecentDeath>,
 }
 
@@ -281,7 +294,7 @@ pub(super) struct RecentDeath {
     pub(super) id: NodeId,
 }
 
-/// Timer for sending updates, and the buffers for datagrams.
+/// State of the sending side: the gossip timer, the load of the update queue, and reusable buffers.
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct Sender {
     /// `None` while there is nothing to send.
@@ -289,37 +302,38 @@ pub(super) struct Sender {
     pub(super) last_gossip_at: Instant,
     /// Time since which no updates are queued; `None` while some are.
     pub(super) settled_since: Option<Instant>,
-    /// Time since which the queue is longer than a few datagrams; `None` while it is shorter.
+    /// Time since which more updates are queued than fit into a few datagrams; `None` while there are fewer.
     pub(super) backlogged_since: Option<Instant>,
-    /// Buffer of the datagram that was received last. In a quiet cluster there is no other.
+    /// Buffer of the last received datagram, which is reused for the next one that is sent. It is not in
+    /// `spare_buffers`, because a quiet cluster needs only this one.
     pub(super) last_buffer: Option<Vec<u8>>,
     pub(super) spare_buffers: Vec<Vec<u8>>,
     /// Reusable buffer for the members whose updates go into one datagram.
     pub(super) chosen: Vec<MemberIndex>,
 }
 
-/// Number of classes of peers. A peer's class follows from its ID, which bounds the memory for the rate limit.
+/// Number of counters in the rate limit. Peers share them by their ID modulo this number, which bounds the memory.
 pub(super) const PEER_CLASSES: usize = 32;
 
 /// Rate limit for datagrams and requests from peers, counted per period.
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct RateLimit {
-    /// Number of datagrams from each class in this period. A request counts as the datagrams that it would fill.
+    /// Number of datagrams from each class of peers in this period. A request counts as the datagrams that it would fill.
     pub(super) cost_by_class: [u16; PEER_CLASSES],
     /// Time of the last `Event::VersionMismatch`, which is emitted at most once per period.
     pub(super) mismatch_reported_at: Option<Instant>,
 }
 
-/// Part of the state that a datagram may have changed.
+/// The timers that a received datagram may have changed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Effect {
-    /// The probe, and nothing else that has a timer.
+    /// Only the timers of the probe.
     ProbeOnly,
-    /// Any part.
+    /// Any timer.
     Any,
 }
 
-/// Requests of this member that wait for an answer.
+/// Requests (RPCs) that this member has sent on streams, and that wait for an answer.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Calls {
     pub(super) next_id: u64,
@@ -337,10 +351,13 @@ pub(super) struct Call {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) enum Purpose {
     Join,
+    /// Fallback ping for the probe with this sequence number.
     Ping {
         sequence: u32,
     },
+    /// First step of a sync: compares the hashes of the tables.
     Digest,
+    /// Second step of a sync: exchanges the records that differ.
     Exchange,
     Metadata(Fetch),
     /// Checks whether another process with this member's ID runs at an address.
@@ -350,7 +367,7 @@ pub(super) enum Purpose {
     },
 }
 
-/// A request for metadata, with the owner's epoch and boot number when it was sent.
+/// A request for the metadata of the member `owner`, with that member's epoch and boot number at the time of sending.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct Fetch {
     pub(super) owner: NodeId,
@@ -358,29 +375,30 @@ pub(super) struct Fetch {
     pub(super) boot: u32,
 }
 
-/// State of the table comparisons.
+/// State of [anti-entropy](super::sync). A *sync* compares this member's table with that of a peer, and repairs both.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Syncing {
-    /// Time of the next periodic comparison.
+    /// Time of the next periodic sync.
     pub(super) next_sync_at: Instant,
-    /// Earliest start of the next comparison.
+    /// Earliest start of any further sync, which limits their rate.
     pub(super) not_before: Instant,
-    /// Peers with which this member is comparing its table.
+    /// Peers with which a sync is in progress.
     pub(super) in_progress: Vec<Target>,
+    /// Recent failures, oldest first.
     pub(super) failed: VecDeque<FailedSync>,
-    /// An unknown member was mentioned.
+    /// Whether the table is known to be incomplete, because a datagram referred to a member or record that it lacks.
     pub(super) is_incomplete: bool,
-    /// A datagram carried another membership hash, and the tables have not converged since.
+    /// Whether a datagram carried a different membership hash, and the tables have not converged since.
     pub(super) has_disagreed: bool,
     /// Number of consecutive datagrams that carried this member's own membership hash.
     pub(super) consecutive_matches: u32,
-    /// Live members that another one considers dead, and that are to be notified.
+    /// Live members that are yet to be notified of an accusation against them, each with the accused epoch.
     pub(super) accused: VecDeque<(NodeId, Epoch)>,
     /// Accused members that were notified, in the order of their deadlines.
     pub(super) notified: VecDeque<Notice>,
 }
 
-/// A member with which a comparison has failed.
+/// A peer with which a sync has failed.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct FailedSync {
     pub(super) backoff_until: Instant,
@@ -401,8 +419,8 @@ pub(super) struct MetadataCache {
     pub(super) by_member: SortedMap<NodeId, CachedMetadata>,
     /// Members whose metadata is to be fetched. Each is in the table.
     pub(super) to_fetch: BTreeSet<NodeId>,
-    /// Member that was asked last. The search continues after it, so that one that does not answer delays no
-    /// other.
+    /// Member whose metadata was requested last. `to_fetch` is served round-robin from there, so that a member that does
+    /// not answer delays no other.
     pub(super) last_requested: Option<NodeId>,
 }
 
@@ -422,17 +440,18 @@ pub(super) struct Joining {
     pub(super) seeds: Vec<Seed>,
     /// Time of the next attempt; `None` unless this member is joining.
     pub(super) retry_at: Option<Instant>,
+    /// Number of attempts so far, which determines the backoff.
     pub(super) attempts: u32,
 }
 
-/// Timer for the attempts to reach dead members.
+/// Timer for the attempts to reach dead members, which heal a network partition.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Healing {
     /// `None` while the timer is stopped.
     pub(super) next_attempt_at: Option<Instant>,
 }
 
-/// State of a member that is leaving.
+/// State of a member that is leaving. It announces that in rounds, one per gossip interval, until enough peers have acked.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct LeaveState {
     pub(super) next_round_at: Instant,
@@ -440,6 +459,6 @@ pub(super) struct LeaveState {
     /// Sequence numbers of the pings that carried the announcement.
     pub(super) unacked_sequences: Vec<u32>,
     pub(super) ack_count: usize,
-    /// Number of remaining rounds, once there are enough acks or the maximum number of rounds is reached.
+    /// Number of rounds until the member has left; `None` while it still waits for acks.
     pub(super) final_rounds_left: Option<u32>,
 }

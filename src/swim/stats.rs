@@ -19,31 +19,31 @@ pub struct Stats {
     pub received: [u64; KINDS.len()],
     /// Datagrams that were rejected as malformed, by reason.
     pub malformed: BTreeMap<Malformed, u64>,
-    /// Datagrams that were dropped because they belong to another cluster.
+    /// Datagrams that were dropped because they come from another cluster.
     pub foreign: u64,
-    /// Messages whose sender does not match its certificate, or uses the ID of this member.
+    /// Messages that were dropped because their sender ID does not match the certificate, or is this member's own ID.
     pub forged: u64,
-    /// Datagrams and requests above the rate limit.
+    /// Datagrams and requests that were rejected because they exceeded the rate limit.
     pub flooding: u64,
     /// Datagrams addressed to another member, and responses from a member other than the one that was asked.
     pub misdirected: u64,
-    /// Claims with an epoch that the owner cannot have created, or could never exceed.
+    /// Claims about a member's state that were dropped as invalid, usually because their epoch is too far ahead.
     pub implausible: u64,
-    /// Left claims that did not come from the leaving member itself. The member has time to refute them.
+    /// Second-hand claims that a member has left. Each starts a suspicion, which that member can refute.
     pub hearsay_goodbyes: u64,
     /// Detected conflicts between two processes with the same ID.
     pub id_conflicts: u64,
     /// Refutations of claims about this member.
     pub refutations: u64,
-    /// Accusations against this member with an outdated epoch.
+    /// Claims that this member is suspect, dead or has left, with an epoch below its current one.
     pub stale_accusations: u64,
     /// Probes that were started.
     pub probes: u64,
-    /// Targets that were skipped because they had just sent a datagram.
+    /// Probes that were skipped because their target had just sent a datagram.
     pub probes_spared: u64,
     /// Probes that got no ack.
     pub probes_failed: u64,
-    /// Probes that succeeded only indirectly or over a stream.
+    /// Probes whose direct ping got no ack, but that succeeded through another member or over a stream.
     pub probes_saved: u64,
     /// Probes that were discarded because this process had been paused.
     pub probes_voided: u64,
@@ -53,13 +53,13 @@ pub struct Stats {
     pub confirmations: u64,
     /// Members that this member declared dead when their suspicion timed out.
     pub declared_dead: u64,
-    /// Suspicions that began during a mass suspicion and were held until its end.
+    /// Suspicions whose timeout was postponed because many members were suspected at once, as after a network failure.
     pub damped: u64,
-    /// Pings to dead members and lost seeds.
+    /// Pings to dead members and to unreachable seeds, which are sent to heal a network partition.
     pub heal_pings: u64,
     /// Anti-entropy rounds that were started.
     pub syncs: u64,
-    /// Members that were informed of an accusation against them, so that they can refute it.
+    /// Accusations that were forwarded to the accused member, so that it can refute them.
     pub accusations_passed_on: u64,
     /// Dead members that were removed from the table.
     pub forgotten: u64,

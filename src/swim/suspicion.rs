@@ -5,16 +5,18 @@
 //! confirmations:
 //!
 //! ```text
-//!   time = max(shortest, longest - (longest - shortest) · ln(c + 1) / ln(k + 1))
+//!   timeout = max(timeout_min, timeout_max - (timeout_max - timeout_min) · ln(c + 1) / ln(k + 1))
 //! ```
 //!
 //! Here c is the number of confirmations so far. A slow member suspects many others, but no other member confirms its
 //! suspicions, so its suspects get the longest timeout.
 //!
 //! *Final notice.* One period before the timeout, the suspect itself is notified, because the accusation may not have
-//! reached any member that can reach the suspect. If another member reports the suspect dead, the timeout drops to the
-//! minimum, but the suspect keeps its last period, because its refutation may be in flight. For the same reason, if
-//! there are many suspects and one of them responds, all the others get at least one more period.
+//! reached any member that can reach the suspect.
+//!
+//! *Grace period.* If another member reports the suspect dead, the timeout drops to the minimum, but the suspect keeps
+//! one more period, because its refutation may be in flight. For the same reason, if there are many suspects and one of
+//! them responds, all the others get at least one more period.
 //!
 //! *Mass suspicion.* If more members become suspects at once than are likely to have crashed, a network failure is the
 //! probable cause ([`mass_suspicion`](super::mass_suspicion)). None of them is then declared dead for some time, even
@@ -33,56 +35,53 @@ use super::member::State;
 use super::state::{ACCUSERS_MAX, Cause, Suspicion, SuspicionSlab, Suspicions, TimeoutRange};
 use super::table::MemberIndex;
 use crate::base::id::NodeId;
-use crate::base::primitives::saturating_u32;
+use crate::base::primitives::{saturating_u32, to_usize};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 
+/// Minimum number of simultaneous suspects at which an answer by one of them grants the others a grace period.
+const GRACE_SUSPECTS_MIN: usize = 3;
+
+/// A free slot among the hashes of the accusers.
+const NO_ACCUSER: u16 = 0;
+
 impl TimeoutRange {
-    /// Creates a range from `timeout_min` to `timeout_max`. Up to `required_confirmations` accusers after the first shorten the
-    /// timeout.
+    /// Creates a range in which `required_confirmations` reduce the timeout from `timeout_max` to `timeout_min`.
     pub(super) fn new(
         timeout_min: Duration,
         timeout_max: Duration,
         required_confirmations: usize,
     ) -> TimeoutRange {
         let millis = |time: Duration| saturating_u32(time.as_millis());
-        let required_confirmations =
-            u8::try_from(required_confirmations.min(CONFIRMATIONS_MAX)).expect("it is small");
-        TimeoutRange {
-            min_ms: millis(timeout_min),
-            max_ms: millis(timeout_max),
-            confirmations: required_confirmations,
-        }
+        let confirmations = u8::try_from(required_confirmations.min(CONFIRMATIONS_MAX)).expect("it is small");
+        TimeoutRange { min_ms: millis(timeout_min), max_ms: millis(timeout_max), confirmations }
     }
 
     /// Returns the timeout after this many confirmations, by the formula in the module documentation.
     fn timeout(&self, confirmation_count: usize) -> Duration {
         let timeout_min = Duration::from_millis(self.min_ms.into());
         let timeout_max = Duration::from_millis(self.max_ms.into());
-        if self.confirmations == 0 {
+        let required_count = usize::from(self.confirmations);
+        if required_count == 0 {
             return timeout_min;
         }
-        let reduction_fixed_point = (ln(confirmation_count + 1) * FIXED_POINT_ONE
-            / ln(usize::from(self.confirmations) + 1))
-        .min(FIXED_POINT_ONE);
-        timeout_max - scale_duration(timeout_max - timeout_min, reduction_fixed_point)
+        // The fraction of the range by which the timeout is reduced, in fixed point.
+        let reduction = ln(confirmation_count + 1) * FIXED_POINT_ONE / ln(required_count + 1);
+        timeout_max - scale_duration(timeout_max - timeout_min, reduction.min(FIXED_POINT_ONE))
     }
 }
 
-/// Minimum number of simultaneous suspects at which an answer by one of them gives the others more time.
-const GRACE_SUSPECTS_MIN: usize = 3;
-
-/// Returns the milliseconds from `started_at` to `until`, rounded up.
+/// Returns the milliseconds from `started_at` to `until`, rounded up, and at least 1.
 fn millis_between(started_at: Instant, until: Instant) -> NonZeroU32 {
     let millis = until.saturating_since(started_at).as_nanos().div_ceil(1_000_000);
     NonZeroU32::new(saturating_u32(millis)).unwrap_or(NonZeroU32::MIN)
 }
 
 impl Suspicion {
-    /// Checks that another accuser shortens the timeout.
+    /// Returns whether this accuser would shorten the timeout.
     fn is_new_confirmation(&self, accuser_hash: u16) -> bool {
-        let has_enough = self.confirmation_count() >= usize::from(self.timeout_range.confirmations);
-        !has_enough && !self.accusers.contains(&accuser_hash)
+        let is_fully_confirmed = self.confirmation_count() >= usize::from(self.timeout_range.confirmations);
+        !is_fully_confirmed && !self.accusers.contains(&accuser_hash)
     }
 
     /// Returns the number of accusers after the first.
@@ -92,29 +91,32 @@ impl Suspicion {
 
     /// Returns the time at which the suspicion times out. A grace period or a mass suspicion can postpone it.
     fn timeout_at(&self) -> Instant {
-        let base_deadline = self.started_at + self.timeout_range.timeout(self.confirmation_count());
-        let earliest_timeouts_ms = [self.grace_until_ms, self.held_until].into_iter().flatten();
-        earliest_timeouts_ms
-            .map(|millis| self.started_at + Duration::from_millis(millis.get().into()))
-            .fold(base_deadline, Instant::max)
+        let mut timeout = self.timeout_range.timeout(self.confirmation_count());
+        if let Some(grace_until_ms) = self.grace_until_ms {
+            timeout = timeout.max(Duration::from_millis(grace_until_ms.get().into()));
+        }
+        if let Some(held_until_ms) = self.held_until {
+            timeout = timeout.max(Duration::from_millis(held_until_ms.get().into()));
+        }
+        self.started_at + timeout
     }
 
-    /// Returns the time of the next action: the notice to the suspect, `notice_period` before the timeout, or the
-    /// timeout.
+    /// Returns the time of the next action: first the final notice, `notice_period` before the timeout, then the timeout.
     fn next_action_at(&self, notice_period: Duration) -> Instant {
         let timeout = self.timeout_at().saturating_since(self.started_at);
-        self.started_at + if self.is_notified { timeout } else { timeout.saturating_sub(notice_period) }
+        let delay = if self.is_notified { timeout } else { timeout.saturating_sub(notice_period) };
+        self.started_at + delay
     }
 }
 
 /// Action that is due for a suspect.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) enum DueAction {
-    /// Notify the suspect that its time is almost up.
+    /// Send the final notice to the suspect.
     Notify(MemberIndex),
     /// The suspicion has timed out.
     TimedOut {
-        /// Table position of the suspect.
+        /// The suspect.
         index: MemberIndex,
         /// Whether the suspicion was based on a report that the member has left.
         reported_left: bool,
@@ -129,21 +131,22 @@ pub(super) struct Accuser {
     pub(super) reported_left: bool,
 }
 
-/// A free slot among the hashes of the accusers.
-const NO_ACCUSER: u16 = 0;
-
 /// Returns a Fibonacci hash of the ID that is never [`NO_ACCUSER`].
 fn hash_accuser(accuser: NodeId) -> u16 {
-    let mixed = accuser.value().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48;
-    u16::try_from(mixed).expect("the upper quarter fits").max(1)
+    /// 2^64 divided by the golden ratio.
+    const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+    let top_bits = accuser.value().wrapping_mul(MULTIPLIER) >> (u64::BITS - u16::BITS);
+    let hash = u16::try_from(top_bits).expect("the upper quarter fits");
+    if hash == NO_ACCUSER { NO_ACCUSER + 1 } else { hash }
 }
 
 impl SuspicionSlab {
     /// Slot of a member without a suspicion. It is beyond the end of `entries`.
     const NO_SLOT: u32 = u32::MAX;
 
+    /// Returns the position in `entries` of a member's suspicion.
     fn slot(&self, index: MemberIndex) -> Option<usize> {
-        let slot = usize::try_from(*self.slots.get(index.as_usize())?).ok()?;
+        let slot = to_usize(*self.slots.get(index.as_usize())?);
         (slot < self.entries.len()).then_some(slot)
     }
 
@@ -158,18 +161,19 @@ impl SuspicionSlab {
         Some(suspicion)
     }
 
-    /// Adds the suspicion of a position that has none.
+    /// Adds the suspicion of a member that has none.
     fn insert(&mut self, index: MemberIndex, suspicion: Suspicion) {
         let slot = u32::try_from(self.entries.len()).expect("there are fewer than 2^32 members");
-        if self.slots.len() <= index.as_usize() {
-            // This is rare: it happens only for the highest position so far.
-            self.slots.reserve_exact(index.as_usize() + 1 - self.slots.len());
-            self.slots.resize(index.as_usize() + 1, Self::NO_SLOT);
+        let slots_needed = index.as_usize() + 1;
+        if self.slots.len() < slots_needed {
+            // Only the highest index so far needs more slots. That is rare, so no spare capacity is reserved.
+            self.slots.reserve_exact(slots_needed - self.slots.len());
+            self.slots.resize(slots_needed, Self::NO_SLOT);
         }
         self.slots[index.as_usize()] = slot;
         if self.entries.len() == self.entries.capacity() {
             // After a partition, thousands of simulated members have thousands of suspicions each. Doubling the
-            // capacity would waste too much memory.
+            // capacity would waste too much memory, so it grows by about a quarter.
             self.entries.reserve_exact(self.entries.len() / 4 + 4);
         }
         self.entries.push((index, suspicion));
@@ -199,7 +203,7 @@ pub(super) struct Accusation {
     /// Failure domain of the suspect.
     pub(super) zone: u16,
     pub(super) timeout_range: TimeoutRange,
-    /// Earliest timeout, if there is a mass suspicion.
+    /// End of the mass suspicion, if there is one. The suspicion does not time out before it.
     pub(super) held_until: Option<Instant>,
 }
 
@@ -235,16 +239,15 @@ impl Suspicions {
         *self.count_by_zone.entry(zone).or_default() += 1;
     }
 
-    /// Changes a suspicion, and updates its position in the timer order.
-    fn modify<T>(&mut self, index: MemberIndex, change: impl FnOnce(&mut Suspicion) -> T) -> Option<T> {
-        let suspicion = self.by_member.get_mut(index)?;
+    /// Changes a member's suspicion, if it has one, and keeps `by_due_time` in order.
+    fn modify(&mut self, index: MemberIndex, change: impl FnOnce(&mut Suspicion)) {
+        let Some(suspicion) = self.by_member.get_mut(index) else { return };
         self.by_due_time.remove(&(suspicion.next_action_at(self.notice_period), index));
-        let result = change(suspicion);
+        change(suspicion);
         self.by_due_time.insert((suspicion.next_action_at(self.notice_period), index));
-        Some(result)
     }
 
-    /// Changes all suspicions, and rebuilds the timer order.
+    /// Changes all suspicions, and rebuilds `by_due_time`.
     fn modify_all(&mut self, change: impl Fn(&mut Suspicion)) {
         let notice_period = self.notice_period;
         for (_, suspicion) in &mut self.by_member.entries {
@@ -258,7 +261,7 @@ impl Suspicions {
             .collect();
     }
 
-    /// Adds an accuser. Returns whether it counts: it is new, and there were fewer than k confirmations.
+    /// Adds an accuser. Returns whether it shortens the timeout: it is new, and more confirmations were required.
     pub(super) fn confirm(&mut self, index: MemberIndex, accuser: NodeId) -> bool {
         let accuser_hash = hash_accuser(accuser);
         // During a mass suspicion, most accusations are repetitions. One that changes nothing costs a single
@@ -277,25 +280,25 @@ impl Suspicions {
 
     /// Shortens a suspicion after another member reported the suspect dead.
     ///
-    /// The timeout becomes the shortest one, but the first such report leaves the suspect time until `grace_until`.
-    /// That grace period never ends after the previous deadline. After a crash, the suspicions of all members time
-    /// out shortly after each other, and the first reports would otherwise delay all later timeouts.
+    /// The timeout drops to the minimum, but the first such report grants a grace period until `grace_until`.
     ///
     /// Returns whether this was the first report.
     pub(super) fn shorten_on_dead_claim(&mut self, index: MemberIndex, grace_until: Instant) -> bool {
-        let is_first_report = self.modify(index, |suspicion| {
-            let is_first_report = suspicion.grace_until_ms.is_none();
-            let grace_ms = millis_between(suspicion.started_at, grace_until.min(suspicion.timeout_at()));
+        let Some(suspicion) = self.by_member.get(index) else { return false };
+        let is_first_report = suspicion.grace_until_ms.is_none();
+        self.modify(index, |suspicion| {
             if is_first_report {
-                suspicion.grace_until_ms = Some(grace_ms);
+                // The grace period must not extend the timeout. After a crash, all members time out shortly after each
+                // other, and the reports of the first ones would delay the others.
+                let grace_end = grace_until.min(suspicion.timeout_at());
+                suspicion.grace_until_ms = Some(millis_between(suspicion.started_at, grace_end));
             }
             suspicion.timeout_range.max_ms = suspicion.timeout_range.min_ms;
-            is_first_report
         });
-        is_first_report == Some(true)
+        is_first_report
     }
 
-    /// Shortens a suspicion to end at `until`, but not below the shortest timeout or before a mass suspicion ends.
+    /// Shortens a suspicion to end at `until`, but not below the minimum timeout or before a mass suspicion ends.
     pub(super) fn cap_timeout(&mut self, index: MemberIndex, until: Instant) {
         self.modify(index, |suspicion| {
             let range = &mut suspicion.timeout_range;
@@ -326,6 +329,7 @@ impl Suspicions {
         Some(Accuser { id: suspicion.latest_accuser, reported_left: suspicion.cause == Cause::ReportedLeft })
     }
 
+    /// Returns the time of the earliest [`DueAction`].
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.by_due_time.first().map(|(due_at, _)| *due_at)
     }
@@ -346,13 +350,13 @@ impl Suspicions {
         Some(DueAction::TimedOut { index, reported_left })
     }
 
-    /// Extends all suspicions after a pause of this process, in which refutations may have been missed.
+    /// Postpones all timeouts after this process was paused for `stall`, because refutations may have been missed.
     pub(super) fn postpone_deadlines(&mut self, stall: Duration) {
         self.modify_all(|suspicion| suspicion.started_at = suspicion.started_at + stall);
     }
 
-    /// Postpones the timeout of all suspects that did not answer, due to a mass suspicion. They are notified
-    /// again before it.
+    /// Keeps the suspects that failed a probe from timing out before `until`, the end of a mass suspicion. Each gets
+    /// another final notice.
     pub(super) fn hold_until(&mut self, until: Instant) {
         self.modify_all(|suspicion| {
             if suspicion.cause == Cause::Silence {
@@ -362,7 +366,7 @@ impl Suspicions {
         });
     }
 
-    /// Gives all suspects time until at least `until`, once for each suspect.
+    /// Grants a grace period that ends at `until` to each suspect that has not had one.
     fn grant_grace_period(&mut self, until: Instant) {
         self.modify_all(|suspicion| {
             if suspicion.grace_until_ms.is_none() {
@@ -386,7 +390,8 @@ impl Swim {
     /// The network was probably the cause, and has recovered. So the others are about to refute their
     /// suspicions too, and must not time out before that.
     pub(super) fn on_suspect_answered(&mut self) {
-        if self.suspicions.len() < GRACE_SUSPECTS_MIN || !self.config.caution.doubt {
+        let is_grace_enabled = self.config.caution.doubt;
+        if self.suspicions.len() < GRACE_SUSPECTS_MIN || !is_grace_enabled {
             return;
         }
         let is_mass_suspicion = self.extend_mass_suspicion_on_answer();
@@ -396,9 +401,9 @@ impl Swim {
     }
 
     /// Gives all suspects more time if there are many, and the sender of a datagram is one of them.
-    pub(super) fn grant_grace_period_if_suspect(&mut self, id: NodeId) {
+    pub(super) fn grant_grace_period_if_suspect(&mut self, sender_id: NodeId) {
         if self.suspicions.len() >= GRACE_SUSPECTS_MIN
-            && let Some(index) = self.table.find(id)
+            && let Some(index) = self.table.find(sender_id)
             && self.table.entry(index).state == State::Suspect
         {
             self.on_suspect_answered();

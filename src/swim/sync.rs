@@ -2,8 +2,8 @@
 //!
 //! Other implementations use push-pull: they exchange whole tables periodically, whether or not these differ. Here
 //! every datagram carries a hash of the membership, so two members that agree send nothing more. A member starts a
-//! comparison if the hashes differ and one of these conditions holds: neither side has updates left to send, there are
-//! more updates than gossip can spread, or an unknown member was mentioned.
+//! *sync*, which is one such comparison, if the hashes differ and one of these conditions holds: neither side has updates
+//! left to send, there are more updates than gossip can spread, or an unknown member was mentioned.
 //!
 //! ```text
 //!   this member                                 the other member
@@ -16,16 +16,17 @@
 //!                                        ◄───── Exchanged: the records, and members that are dead there
 //! ```
 //!
-//! The cost is proportional to the differences.
+//! The cost is proportional to the differences. A table entry is summarized as a [`Known`], and a member's record is sent
+//! with its metadata as a [`Card`].
 //!
 //! *Members that the other side considers dead.* After a network partition, each side considers the other dead. If a
-//! comparison copied Dead states, a merge would kill all members. If it copied Alive states, dead members would never
+//! sync copied Dead states, a merge would kill all members. If it copied Alive states, dead members would never
 //! be removed. It therefore copies neither. Instead, the accused members are notified directly, a few at a time, and
 //! refute the accusation with a higher epoch. A member that does not do so within two periods becomes a suspect here,
 //! with the local timeout, so the other side's opinion alone never kills a member in a merge. One case is not covered:
 //! a local suspicion that began during the partition can time out before the suspect is reached again.
 //!
-//! Records that are learned through a comparison are gossiped only if there are few of them. A joining member that has
+//! Records that are learned through a sync are gossiped only if there are few of them. A joining member that has
 //! just learned of ten thousand members must not announce them all.
 
 use core::time::Duration;
@@ -43,12 +44,12 @@ use crate::base::id::NodeId;
 use crate::base::primitives::{to_u64, to_usize};
 use crate::base::time::Instant;
 
-/// Maximum number of entries in one answer. The rest is compared next time.
+/// Number of entries at which a message takes no further bucket. The remaining buckets are left to the next sync.
 const SENT_ENTRIES_MAX: usize = 20_000;
 /// Maximum number of entries that are read from one message. An answer exceeds [`SENT_ENTRIES_MAX`] by up to one bucket.
 const RECEIVED_ENTRIES_MAX: usize = SENT_ENTRIES_MAX * 2;
 
-/// Maximum number of records from a table that are passed on by gossip. If there are more, none is.
+/// The records from one sync are passed on by gossip only if there are at most this many.
 const GOSSIPED_RECORDS_MAX: usize = 64;
 /// Maximum number of accused members that wait to be notified. Further ones are not added.
 const QUEUED_ACCUSATIONS_MAX: usize = 65_536;
@@ -57,13 +58,11 @@ const NOTIFIED_PER_INTERVAL_MAX: usize = 64;
 /// Number of periods in which a notified member can refute an accusation, before it becomes a suspect.
 const REFUTATION_PERIODS: u32 = 2;
 
-/// Maximum number of comparisons in progress. One of them is reserved for those that this member starts on its
-/// own.
+/// Maximum number of syncs in progress.
 const CONCURRENT_SYNCS_MAX: usize = 3;
-/// Number of periods for which a failed comparison counts. In that time, a different hash alone does not start
-/// another one with the same member.
+/// Number of periods after a failed sync in which a different hash from the same peer starts no other sync.
 const BACKOFF_PERIODS: u32 = 30;
-/// Maximum number of failed comparisons that are remembered.
+/// Maximum number of failed syncs that are remembered.
 const FAILED_SYNCS_MAX: usize = 64;
 /// Number of consecutive datagrams with an equal hash that count as convergence.
 const MATCHES_FOR_CONVERGENCE: u32 = 3;
@@ -97,7 +96,7 @@ impl Syncing {
         self.accused.len()
     }
 
-    /// Gives notified members more time after a pause of this process. Refutations may have been missed in it.
+    /// Gives notified members more time after this process was paused for `stall`, because refutations may have been missed.
     pub(super) fn postpone_deadlines(&mut self, stall: Duration) {
         for notice in &mut self.notified {
             notice.deadline = notice.deadline + stall;
@@ -106,7 +105,7 @@ impl Syncing {
 }
 
 impl Swim {
-    /// Compares the membership hash in a header with the local one. Starts a table comparison if needed.
+    /// Compares the membership hash in a header with the local one. Starts a sync if needed.
     pub(super) fn compare_membership_hash(&mut self, header: &Header, peer: Target) {
         if header.membership_hash == self.table.membership_hash() {
             self.syncing.consecutive_matches = self.syncing.consecutive_matches.saturating_add(1);
@@ -119,6 +118,7 @@ impl Swim {
         }
         self.syncing.has_disagreed = true;
         self.syncing.consecutive_matches = 0;
+        // Gossip will not repair the difference if it has nothing left to send, or cannot keep up.
         let is_gossip_settled = self.is_settled() && header.is_settled;
         let is_gossip_backlogged = self.has_lasting_backlog() || header.has_lasting_backlog;
         let needs_sync = is_gossip_settled || is_gossip_backlogged || self.syncing.is_incomplete;
@@ -127,23 +127,23 @@ impl Swim {
         }
     }
 
-    /// Checks that a different hash in a datagram may start a comparison with its sender.
+    /// Returns whether a different hash in a datagram may start a sync with its sender.
     ///
-    /// Such datagrams make this member send requests. A sender that does not answer them must not block
-    /// comparisons with others. A member that knows no live one has no other source, so it does not back off.
+    /// A peer that sends such datagrams but answers no requests must not block syncs with other peers.
     fn may_sync_with(&self, peer: Target) -> bool {
         let has_same_id = |other: &Target| other.id == peer.id;
         let is_backoff_for_peer =
             |failed: &FailedSync| self.now < failed.backoff_until && has_same_id(&failed.peer);
-        let is_backing_off =
-            !self.table.live_peers().is_empty() && self.syncing.failed.iter().any(is_backoff_for_peer);
+        // An isolated member has no other peer to sync with, so it does not back off.
+        let is_isolated = self.table.live_peers().is_empty();
+        let is_backing_off = !is_isolated && self.syncing.failed.iter().any(is_backoff_for_peer);
         let is_in_progress = self.syncing.in_progress.iter().any(has_same_id);
-        // One comparison is reserved for those that this member starts on its own.
+        // The last slot is reserved for syncs that this member starts on its own: periodically, or to join or heal.
         let has_capacity = self.syncing.in_progress.len() + 1 < CONCURRENT_SYNCS_MAX;
         !is_backing_off && !is_in_progress && has_capacity
     }
 
-    /// Compares tables with a random member at intervals, if recent datagrams had a different hash.
+    /// Starts the periodic sync with a random member, if recent datagrams had a different hash.
     pub(super) fn sync_if_due(&mut self) {
         if self.syncing.next_sync_at > self.now {
             return;
@@ -157,10 +157,9 @@ impl Swim {
         }
     }
 
-    /// Starts a table comparison with another member, unless one has just started.
+    /// Starts a sync with `peer`, unless one has just started or too many are in progress.
     pub(super) fn start_sync(&mut self, peer: Target) {
-        // A member without seeds depends on being contacted by others. It compares tables like all other
-        // members.
+        // An idle member has no seeds and waits to be contacted, but it syncs like any other.
         let is_participating = matches!(
             self.lifecycle,
             Lifecycle::Idle | Lifecycle::Active | Lifecycle::Isolated | Lifecycle::Joining
@@ -180,7 +179,7 @@ impl Swim {
         }
     }
 
-    /// Removes a comparison that has finished or failed.
+    /// Removes a sync that has finished or failed.
     pub(super) fn end_sync(&mut self, peer: Target) {
         let has_same_address = |other: &Target| other.address == peer.address;
         if let Some(position) = self.syncing.in_progress.iter().position(has_same_address) {
@@ -188,7 +187,7 @@ impl Swim {
         }
     }
 
-    /// Handles the failure of a comparison.
+    /// Ends a sync that has failed, and backs off from its peer.
     pub(super) fn on_sync_failed(&mut self, peer: Target) {
         self.end_sync(peer);
         if self.syncing.failed.len() == FAILED_SYNCS_MAX {
@@ -202,8 +201,9 @@ impl Swim {
     pub(super) fn answer_digest(&mut self, remote_hashes: &[u64]) -> Answer {
         let mut differing_buckets = Vec::new();
         let mut entries = Vec::new();
+        // A digest of another length is malformed, and gets an empty answer.
         if remote_hashes.len() == BUCKET_COUNT {
-            // The first bucket is random, so that entries that do not fit are compared another time.
+            // The first bucket is random, so that the buckets that do not fit get their turn in a later sync.
             let first_bucket = to_usize(self.rngs.heal.below(to_u64(BUCKET_COUNT)));
             let local_hashes = self.table.bucket_hashes();
             for bucket in (0..BUCKET_COUNT).map(|step| (first_bucket + step) % BUCKET_COUNT) {
@@ -222,7 +222,8 @@ impl Swim {
 
     fn entry_summary(&self, index: MemberIndex) -> Known {
         let entry = self.table.entry(index);
-        Known { id: entry.id(), epoch: entry.epoch, state: entry.state, word: self.table.record_hash(index) }
+        let record_hash = self.table.record_hash(index);
+        Known { id: entry.id(), epoch: entry.epoch, state: entry.state, word: record_hash }
     }
 
     /// Processes the differences: determines which records to request and which to send.
@@ -232,6 +233,7 @@ impl Swim {
         mut differing_buckets: Vec<u8>,
         mut remote_entries: Vec<Known>,
     ) {
+        // The peer is not trusted to send a bounded answer without duplicates.
         differing_buckets.sort_unstable();
         differing_buckets.dedup();
         remote_entries.truncate(RECEIVED_ENTRIES_MAX);
@@ -250,7 +252,7 @@ impl Swim {
         }
         // Add the live members of these buckets that the peer does not know.
         for bucket in differing_buckets {
-            // Records that do not fit are sent in a later comparison, in which the peer starts at another bucket.
+            // Records that do not fit are sent in a later sync, in which the peer starts at another bucket.
             if cards_to_send.len() >= SENT_ENTRIES_MAX {
                 break;
             }
@@ -271,7 +273,9 @@ impl Swim {
         }
     }
 
-    /// Compares the other side's entry for a member with the local one.
+    /// Compares the peer's entry for a member with the local one, and returns what the exchange must contain for it.
+    ///
+    /// Differences that need no exchange are handled here: accusations, conflicting records and Left states.
     fn compare_entry(&mut self, remote: Known, peer: Target) -> EntryDiff {
         let Some(index) = self.table.find(remote.id) else {
             return if remote.state.is_live() { EntryDiff::RemoteIsNewer } else { EntryDiff::NoAction };
@@ -281,23 +285,26 @@ impl Swim {
             self.start_later_generation(remote.epoch);
         }
         let (local_state, local_epoch) = self.state_and_epoch(index);
-        let local_hash = self.table.record_hash(index);
-        let remote_hash = remote.word;
-        let has_local_record = local_hash != NO_RECORD_HASH;
-        let has_remote_record = remote_hash != NO_RECORD_HASH;
-        let do_records_differ = has_local_record && has_remote_record && remote_hash != local_hash;
-        let do_records_conflict = remote.epoch == local_epoch && do_records_differ;
+        let local_record_hash = self.table.record_hash(index);
+        let Known { word: remote_record_hash, .. } = remote;
+        let has_local_record = local_record_hash != NO_RECORD_HASH;
+        let has_remote_record = remote_record_hash != NO_RECORD_HASH;
+        let is_same_epoch = remote.epoch == local_epoch;
+        let do_records_conflict =
+            is_same_epoch && has_local_record && has_remote_record && remote_record_hash != local_record_hash;
         if do_records_conflict && local_state.is_live() && remote.state.is_live() {
-            // Only the owner knows which record is correct. A new epoch resolves the conflict.
+            // Only the member itself knows which record is correct. An accusation makes it publish that with a new epoch.
             self.queue_accusation(remote.id, local_epoch);
             return EntryDiff::NoAction;
         }
         if remote.state == State::Left && peer.id == Some(remote.id) {
-            // The peer reports that it has left itself.
-            self.apply_left(remote.id, remote.epoch, remote.id, None);
+            // The peer reports its own departure, so the claim is first-hand.
+            let sender_id = remote.id;
+            let reply_to = None;
+            self.apply_left(remote.id, remote.epoch, sender_id, reply_to);
             return EntryDiff::NoAction;
         }
-        let is_record_missing = remote.epoch == local_epoch && !has_local_record && has_remote_record;
+        let is_record_missing = is_same_epoch && !has_local_record && has_remote_record;
         match (local_state.is_live(), remote.state.is_live()) {
             // The member is live on both sides.
             (true, true) if is_record_missing => EntryDiff::RemoteIsNewer,
@@ -327,12 +334,18 @@ impl Swim {
     ) -> Answer {
         let dead_here = self.apply_cards(cards, Some(sender_id));
         self.queue_accusations(dead_at_peer);
-        let indexes = wanted_ids.iter().take(RECEIVED_ENTRIES_MAX).filter_map(|id| self.table.find(*id));
-        let live = indexes.filter(|index| self.table.entry(*index).state.is_live());
-        let cards = live.filter_map(|index| self.card_if_current(index)).collect();
-        Answer::Exchanged { cards, accused: dead_here }
+        let mut wanted_cards = Vec::new();
+        for &id in wanted_ids.iter().take(RECEIVED_ENTRIES_MAX) {
+            if let Some(index) = self.table.find(id)
+                && self.table.entry(index).state.is_live()
+            {
+                wanted_cards.extend(self.card_if_current(index));
+            }
+        }
+        Answer::Exchanged { cards: wanted_cards, accused: dead_here }
     }
 
+    /// Completes a sync: applies the records and accusations in the peer's answer.
     pub(super) fn handle_exchanged(
         &mut self,
         peer: Target,
@@ -344,7 +357,7 @@ impl Swim {
         self.queue_accusations(dead_at_peer);
     }
 
-    /// Applies records from another table. Returns the members that are considered dead here in spite of them.
+    /// Applies records from another table. Returns those of their members that are still dead or left in the local table.
     fn apply_cards(&mut self, cards: Vec<Card>, sender_id: Option<NodeId>) -> Vec<(NodeId, Epoch)> {
         let should_gossip = cards.len() <= GOSSIPED_RECORDS_MAX;
         let mut dead_here = Vec::new();
@@ -366,8 +379,9 @@ impl Swim {
         }
     }
 
-    /// Handles an accusation that `id` is dead as of `epoch`. The accused member is notified, unless it has a
-    /// higher epoch.
+    /// Queues an accusation at `epoch` to be sent to the member `id`, which refutes it by publishing a higher epoch.
+    ///
+    /// An outdated accusation is dropped, and one against this member is refuted at once.
     pub(super) fn queue_accusation(&mut self, id: NodeId, epoch: Epoch) {
         if id == self.config.id {
             let accuser_id = None;
@@ -388,7 +402,7 @@ impl Swim {
         }
     }
 
-    /// Notifies some of the accused members. This happens together with gossip.
+    /// Sends a batch of queued accusations to the accused members. This is called once per gossip interval.
     pub(super) fn notify_accused(&mut self) {
         let mut notified_count = 0;
         while notified_count < NOTIFIED_PER_INTERVAL_MAX {
@@ -409,6 +423,7 @@ impl Swim {
 
     /// Starts suspicions of notified members that have not refuted the accusation, a few per period.
     pub(super) fn suspect_unrefuted(&mut self) {
+        // A larger batch would look like a network failure.
         let suspected_count_max = self.mass_suspicion_threshold();
         let mut suspected_count = 0;
         while suspected_count < suspected_count_max
@@ -428,12 +443,12 @@ impl Swim {
 /// Result of comparing the entries for one member.
 #[derive(Clone, Deserialize, Serialize)]
 enum EntryDiff {
-    /// Nothing has to be done.
+    /// The exchange needs nothing for this member.
     NoAction,
-    /// The other side's record is newer.
+    /// The peer's record is newer, or is missing here: request it.
     RemoteIsNewer,
-    /// The local record is newer.
+    /// The local record is newer: send it.
     LocalIsNewer(MemberIndex),
-    /// The member is alive for the other side, and dead here as of this epoch.
+    /// The member is live at the peer, and dead here as of this epoch: send an accusation.
     DeadHere(Epoch),
 }

@@ -2,8 +2,10 @@
 //!
 //! [`check_claim`](super::member::check_claim) decides which claim wins, and this module carries out the decision. Claims
 //! about this member itself are not checked but [refuted](super::own).
+//!
+//! An *accusation* is a Suspect, Dead or Left claim. A claim is *first-hand* if its sender is the member that it is about,
+//! and *forwarded* otherwise.
 
-use core::net::{Ipv4Addr, SocketAddr};
 use core::time::Duration;
 
 use super::epoch::Epoch;
@@ -15,24 +17,23 @@ use super::{Event, Swim, Target};
 use crate::base::id::NodeId;
 use crate::base::time::Instant;
 
-/// Minimum capacity for dead members, however few members are live.
+/// Number of tombstones that may be kept however few members are live.
 const TOMBSTONE_CAPACITY_MIN: usize = 4096;
-/// Capacity for dead members, for each live one.
+/// Number of tombstones that may be kept for each live member.
 const TOMBSTONES_PER_MEMBER: usize = 4;
 
-/// Maximum number of accused members that wait to be notified. Above it, suspects get no notice before their
-/// timeout.
+/// Number of queued accusations at which further suspects get no final notice before their timeout.
 const FINAL_NOTICE_BACKLOG_MAX: usize = 64;
 /// Maximum number of recently dead members that still receive updates.
 const RECENT_DEATHS_MAX: usize = 64;
 
 impl Tombstones {
-    /// Adds a tombstone. A member that `may_be_reachable` also counts as recently dead, so it still receives gossip.
-    fn add(&mut self, id: NodeId, epoch: Epoch, now: Instant, expires_at: Instant, may_be_reachable: bool) {
+    fn add(&mut self, id: NodeId, epoch: Epoch, expires_at: Instant) {
         self.by_expiry.push_back(Tombstone { expires_at, id, epoch });
-        if !may_be_reachable {
-            return;
-        }
+    }
+
+    /// Records that a member has just been declared dead. It still receives gossip for a while, in case it is alive.
+    fn add_recent_death(&mut self, id: NodeId, now: Instant) {
         if self.recent_deaths.len() == RECENT_DEATHS_MAX {
             self.recent_deaths.pop_front();
         }
@@ -55,10 +56,7 @@ impl Tombstones {
 }
 
 impl Swim {
-    /// Applies an Alive claim.
-    ///
-    /// `is_first_hand` means that the claim came from the member itself. `should_gossip` means that it is passed on
-    /// by gossip.
+    /// Applies an Alive claim. If it is accepted and `should_gossip` is set, it is passed on to other members.
     pub(super) fn apply_alive(
         &mut self,
         record: &Record,
@@ -71,12 +69,11 @@ impl Swim {
             return;
         }
         let known_index = self.table.find(record.id);
-        // A claim that another member passed on may be forged, with an epoch that the owner cannot exceed. So
-        // it has to pass the stricter check.
         let known_epoch = known_index.map(|index| self.table.entry(index).epoch);
+        // A forwarded claim may be forged, with an epoch that the member could never exceed. It therefore has to pass
+        // the same strict check as an accusation.
         let is_forwarded = !is_first_hand;
-        let has_address = record.address.port() != 0;
-        if !record.epoch.is_plausible(is_forwarded, known_epoch, self.wall) || !has_address {
+        if !record.epoch.is_plausible(is_forwarded, known_epoch, self.wall) || !record.has_address() {
             self.stats.implausible += 1;
             return;
         }
@@ -120,14 +117,14 @@ impl Swim {
             }
             State::Dead | State::Left => self.emit(Event::Rejoined(record.id)),
         }
-        // The record of a tombstone has port 0.
-        let had_address = old_record.address.port() != 0;
+        // There was no address if the member was known only from a Dead or Left claim.
+        let had_address = old_record.has_address();
         if had_address && old_record.address != record.address {
             self.emit(Event::AddressChanged(record.id));
         }
         let metadata_and_zone =
             |record: &Record| (record.metadata_version, record.metadata_hash, record.zone);
-        // A member that restarts within a suspicion would otherwise cause no event.
+        // A member that restarts before it is declared dead does not rejoin, so its restart is reported as an update.
         let has_restarted = old_record.boot != record.boot && had_address && old_state.is_live();
         if metadata_and_zone(&old_record) != metadata_and_zone(record) || has_restarted {
             self.emit(Event::Updated(record.id));
@@ -137,8 +134,8 @@ impl Swim {
 
     /// Handles a record with the epoch that is already known.
     ///
-    /// It is a repetition, or the record that belongs to an epoch known only from an accusation, or a sign that
-    /// two processes share one ID.
+    /// Usually it is a repetition. It can also be the missing record for an epoch that is known only from an accusation,
+    /// or show that two processes share one ID.
     ///
     /// The same epoch with another boot number is no conflict: the member was started twice within one second.
     /// If both processes are running, they learn of each other and report it themselves.
@@ -178,7 +175,8 @@ impl Swim {
                 }
             }
             (Verdict::Incomplete, _) => self.syncing.record_unknown_member(),
-            (Verdict::Ignore | Verdict::Accept | Verdict::Confirm | Verdict::Doubt, _) => {}
+            // Of these, a Suspect claim can only get `Ignore`.
+            (Verdict::Ignore | Verdict::Doubt, _) | (Verdict::Accept | Verdict::Confirm, None) => {}
         }
     }
 
@@ -225,15 +223,18 @@ impl Swim {
         let cluster_size = self.table.cluster_size();
         let timeout_min = timing.min_suspicion_timeout(cluster_size);
         let timeout_max = timing.max_suspicion_timeout(cluster_size);
-        let has_fixed_timeout = cause != Cause::Silence || !self.config.caution.confirmation;
+        let can_be_confirmed = cause == Cause::Silence && self.config.caution.confirmation;
+        // A suspicion that requires no confirmations has the minimum timeout from the start.
         let required_confirmations =
-            if has_fixed_timeout { 0 } else { timing.required_confirmations(cluster_size) };
+            if can_be_confirmed { timing.required_confirmations(cluster_size) } else { 0 };
         TimeoutRange::new(timeout_min, timeout_max, required_confirmations)
     }
 
     /// Applies a claim that `id` is dead. If `id` is this member, the refutation goes to `reply_to`.
     pub(super) fn apply_dead(&mut self, id: NodeId, epoch: Epoch, reply_to: Option<Target>) {
-        if !self.admit_accusation(id, epoch, None, reply_to) {
+        // A Dead claim does not name its accuser.
+        let accuser = None;
+        if !self.admit_accusation(id, epoch, accuser, reply_to) {
             return;
         }
         let known_index = self.table.find(id);
@@ -246,6 +247,7 @@ impl Swim {
                 }
             }
             (Verdict::Accept, None) => self.insert_tombstone(id, epoch, State::Dead),
+            // The member is alive in the table. It may refute the claim first, unless that safeguard is disabled.
             (Verdict::Doubt, Some(index)) if !self.config.caution.doubt => {
                 self.mark_dead_or_left(index, State::Dead, epoch);
             }
@@ -257,18 +259,20 @@ impl Swim {
     /// Delays a Dead claim about a suspect, so that the suspect can refute it. Returns whether the claim was
     /// delayed.
     ///
-    /// The suspect gets the shortest suspicion timeout and is notified. The last period of its time is not
-    /// taken from it. Otherwise a malicious member could send a Suspect and a Dead claim together and kill any
-    /// member. And after a partition, Dead claims from that time would arrive before the refutations.
+    /// The suspect is notified, and its timeout drops to the minimum, with a grace period. Without this delay, a
+    /// malicious member could kill any member by sending a Suspect and a Dead claim together, and stale Dead claims from
+    /// a network partition would arrive before the refutations.
     fn delay_dead_claim(&mut self, index: MemberIndex, epoch: Epoch) -> bool {
         if self.table.entry(index).state != State::Suspect || !self.config.caution.doubt {
             return false;
         }
         if epoch > self.table.entry(index).epoch {
-            self.begin_suspicion(index, epoch, self.config.id, Cause::PossiblyGone);
+            let accuser = self.config.id;
+            self.begin_suspicion(index, epoch, accuser, Cause::PossiblyGone);
             return true;
         }
-        let is_first_report = self.suspicions.shorten_on_dead_claim(index, self.now + self.period());
+        let grace_until = self.now + self.period();
+        let is_first_report = self.suspicions.shorten_on_dead_claim(index, grace_until);
         if is_first_report {
             self.queue_accusation(self.table.entry(index).id(), epoch);
         }
@@ -283,7 +287,9 @@ impl Swim {
         sender_id: NodeId,
         reply_to: Option<Target>,
     ) {
-        if !self.admit_accusation(id, epoch, None, reply_to) {
+        // A Left claim does not name its accuser.
+        let accuser = None;
+        if !self.admit_accusation(id, epoch, accuser, reply_to) {
             return;
         }
         let known_index = self.table.find(id);
@@ -303,15 +309,14 @@ impl Swim {
 
     /// Handles a Left claim that did not come from the leaving member itself.
     ///
-    /// Leaving is final, so other members must not be able to forge it. The member gets the shortest suspicion
-    /// timeout to refute the claim, and has left if it does not.
+    /// Leaving is final, so other members must not be able to forge it. The member gets the minimum suspicion
+    /// timeout to refute the claim, and is marked as left if it does not.
     fn apply_forwarded_left(&mut self, known_index: Option<MemberIndex>, epoch: Epoch, sender_id: NodeId) {
         let Some(index) = known_index else { return };
         let (state, known_epoch) = self.state_and_epoch(index);
-        let is_already_reported = self
-            .suspicions
-            .latest_accuser(index)
-            .is_some_and(|accuser| accuser.reported_left && known_epoch >= epoch);
+        let is_suspected_of_leaving =
+            self.suspicions.latest_accuser(index).is_some_and(|accuser| accuser.reported_left);
+        let is_already_reported = is_suspected_of_leaving && known_epoch >= epoch;
         if !state.is_live() || epoch < known_epoch || is_already_reported {
             return;
         }
@@ -319,9 +324,9 @@ impl Swim {
         self.begin_suspicion(index, epoch, sender_id, Cause::ReportedLeft);
     }
 
-    /// Returns whether a Suspect, Dead or Left claim is to be compared with the table.
+    /// Refutes an accusation against this member, and drops one with an implausible epoch.
     ///
-    /// Claims against this member are refuted here, and claims with implausible epochs are dropped.
+    /// Returns `true` for any other accusation, which the caller then applies to the table.
     fn admit_accusation(
         &mut self,
         id: NodeId,
@@ -346,7 +351,7 @@ impl Swim {
         (entry.state, entry.epoch)
     }
 
-    /// Marks a member as dead or left.
+    /// Sets a member's state to `state`, which is Dead or Left, and gossips that.
     fn mark_dead_or_left(&mut self, index: MemberIndex, state: State, epoch: Epoch) {
         let old_state = self.table.entry(index).state;
         let id = self.table.entry(index).id();
@@ -354,14 +359,12 @@ impl Swim {
         let now_seconds = self.now_seconds();
         self.table.set_state_and_epoch(index, state, epoch, now_seconds, &mut self.rngs.order);
         if old_state != state {
-            match state {
-                State::Left => self.emit(Event::Left(id)),
-                State::Alive | State::Suspect | State::Dead => self.emit(Event::Dead(id)),
-            }
+            self.emit(if state == State::Left { Event::Left(id) } else { Event::Dead(id) });
         }
-        let expires_at = self.now + self.config.timing.retention;
-        let may_be_reachable = state == State::Dead && !self.table.entry(index).is_address_unknown();
-        self.tombstones.add(id, epoch, self.now, expires_at, may_be_reachable);
+        self.tombstones.add(id, epoch, self.now + self.config.timing.retention);
+        if state == State::Dead && !self.table.entry(index).is_address_unknown() {
+            self.tombstones.add_recent_death(id, self.now);
+        }
         self.broadcasts.enqueue(&self.table, index);
         self.evict_excess_tombstones();
     }
@@ -372,12 +375,10 @@ impl Swim {
             self.stats.table_full += 1;
             return;
         }
-        let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        let record = Record { id, epoch, address, boot: 0, zone: 0, metadata_version: 0, metadata_hash: 0 };
+        let record = Record::without_address(id, epoch);
         let now_seconds = self.now_seconds();
         let index = self.table.insert(&record, state, now_seconds, &mut self.rngs.order);
-        let may_be_reachable = false;
-        self.tombstones.add(id, epoch, self.now, self.now + self.config.timing.retention, may_be_reachable);
+        self.tombstones.add(id, epoch, self.now + self.config.timing.retention);
         self.broadcasts.enqueue(&self.table, index);
         self.evict_excess_tombstones();
     }
@@ -400,12 +401,13 @@ impl Swim {
         }
     }
 
-    /// Notifies a suspect that its time is almost up.
+    /// Queues the final notice, which tells a suspect of its suspicion shortly before the timeout.
     ///
     /// After a partition there may be thousands of suspects. Then only some are notified, and an answer from
     /// one of them gives all others more time.
     fn queue_final_notice(&mut self, index: MemberIndex) {
-        if self.config.caution.doubt && self.syncing.queued_accusation_count() < FINAL_NOTICE_BACKLOG_MAX {
+        let is_notice_enabled = self.config.caution.doubt;
+        if is_notice_enabled && self.syncing.queued_accusation_count() < FINAL_NOTICE_BACKLOG_MAX {
             let entry = self.table.entry(index);
             self.queue_accusation(entry.id(), entry.epoch);
         }

@@ -1,4 +1,4 @@
-//! [`TestClusterBuilder`]: a test cluster with other settings.
+//! [`TestClusterBuilder`]: starts a test cluster with custom settings.
 
 use core::fmt;
 
@@ -51,17 +51,21 @@ impl TestCluster {
         TestCluster::builder(node_count).start(move |_| new_state_machine()).await
     }
 
-    /// Returns a builder for a cluster with other settings, or whose state machines depend on the node ID.
+    /// Returns a builder for a cluster with custom settings, or whose state machines depend on the node ID.
     pub fn builder(node_count: u64) -> TestClusterBuilder {
         TestClusterBuilder { node_count, configure: Vec::new(), allows_divergence: false }
     }
 }
 
 impl TestClusterBuilder {
-    /// Changes the configuration of each node, whenever it starts. Several functions run in the order of their calls.
+    /// Adds a callback that changes the configuration of each node, whenever it starts. Callbacks run in the order in
+    /// which they were added.
     ///
-    /// The initial configuration has the defaults of production, with three differences: Raft has twice the timeouts, for busy hosts,
-    /// the initial members do not wait for an earlier cluster, and all nodes host partitions, with short timeouts for fencing.
+    /// The configuration begins with the production defaults, with three differences:
+    ///
+    /// * Raft's timeouts are doubled, to tolerate busy hosts.
+    /// * The initial members bootstrap at once, without waiting to discover an existing cluster.
+    /// * All nodes host partitions, and a failed node is fenced after a short timeout.
     pub fn configure(
         mut self,
         configure: impl Fn(&mut Config) + Send + Sync + 'static,
@@ -70,7 +74,7 @@ impl TestClusterBuilder {
         self
     }
 
-    /// Lets the test pass although the state machines of its nodes differ, because it tests what happens then.
+    /// Lets the test pass even if the state machines of its nodes diverge. Use this to test how divergence is handled.
     pub fn allow_divergence(self) -> TestClusterBuilder {
         TestClusterBuilder { allows_divergence: true, ..self }
     }
@@ -90,7 +94,7 @@ impl TestClusterBuilder {
         self.prepare(new_state_machine)?.start_all().await
     }
 
-    /// Reserves the ports, but starts no node.
+    /// Creates the cluster and reserves its ports, but starts no node.
     #[doc(hidden)]
     pub fn prepare<S>(
         self,
@@ -99,10 +103,8 @@ impl TestClusterBuilder {
     where
         S: StateMachine + Send + 'static,
     {
-        let mut cluster = TestCluster::new(
-            Settings::new(self.node_count, self.configure)?,
-            boxed_factory(new_state_machine),
-        );
+        let settings = Settings::new(self.node_count, self.configure)?;
+        let mut cluster = TestCluster::new(settings, boxed_factory(new_state_machine));
         cluster.must_check_divergence = !self.allows_divergence;
         Ok(cluster)
     }

@@ -1,4 +1,4 @@
-//! The connection of a process to the network, which a test can cut.
+//! [`Cable`]: a simulated network cable around real UDP sockets, which a test can cut to isolate a process.
 
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
@@ -22,19 +22,19 @@ enum State {
     Connected,
     /// All datagrams are lost, in both directions.
     Cut,
-    /// The process has ended. Its sockets leave the datagrams that arrive to the next process on the same port.
+    /// The process has ended. Its sockets stop reading, so that they take no datagrams from the next process on the port.
     Closed,
 }
 
 impl Cable {
-    /// Routes the socket of an environment through this cable.
+    /// Returns `environment` with its UDP socket routed through this cable.
     #[must_use]
     pub fn attach(&self, environment: Environment) -> Environment {
         let socket = Arc::new(CabledSocket { socket: environment.socket, cable: self.clone() });
         Environment { socket, ..environment }
     }
 
-    /// Sets whether all datagrams are lost.
+    /// Cuts the cable, so that all datagrams are lost, or reconnects it.
     pub fn set_cut(&self, is_cut: bool) {
         let mut state = lock(&self.0);
         if *state != State::Closed {
@@ -52,6 +52,7 @@ impl Cable {
     }
 }
 
+/// A socket that drops its datagrams unless its cable is connected.
 #[derive(Debug)]
 struct CabledSocket {
     socket: Arc<dyn AsyncUdpSocket>,
@@ -64,7 +65,11 @@ impl AsyncUdpSocket for CabledSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        if self.cable.state() == State::Connected { self.socket.try_send(transmit) } else { Ok(()) }
+        match self.cable.state() {
+            State::Connected => self.socket.try_send(transmit),
+            // The datagram is lost without an error, as in a real network.
+            State::Cut | State::Closed => Ok(()),
+        }
     }
 
     fn poll_recv(
@@ -73,12 +78,14 @@ impl AsyncUdpSocket for CabledSocket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
+        // While the cable is cut, this loop reads datagrams and discards them.
         while self.cable.state() != State::Closed {
             let datagram_count = ready!(self.socket.poll_recv(context, buffers, meta))?;
             if self.cable.state() == State::Connected {
                 return Poll::Ready(Ok(datagram_count));
             }
         }
+        // No waker is registered, because a closed cable never delivers again.
         Poll::Pending
     }
 

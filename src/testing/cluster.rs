@@ -39,12 +39,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// [taken](Self::take).
 ///
 /// [`stop`](Self::stop), [`crash`](Self::crash) and [`isolate`](Self::isolate) return when the remaining nodes have a Raft leader,
-/// unless they are no quorum. The clients of the cluster then no longer use their connections to the lost node, so the next write of
+/// or at once if they do not form a quorum. The clients of the cluster then no longer use their connections to the lost node, so the next write of
 /// the test does not end with an unknown outcome. After a crash or an isolation, partitions fail over about two seconds later.
 ///
-/// **A test fails if the state machines of its nodes diverge.** Answers are compared at once. States of up to 256 KiB are
-/// compared about once per second, and [`shutdown`](Self::shutdown) waits for the comparison of the final one. A larger state is
-/// compared at most every 5 s, and counts if a quorum contradicts one node.
+/// **A test fails if the state machines of its nodes diverge.** Their answers to commands are compared immediately. States of up
+/// to 256 KiB are compared about once per second, and [`shutdown`](Self::shutdown) waits until the final states are compared.
+/// Larger states are compared at most every 5 s, and fail the test only if a quorum disagrees with one node.
 ///
 /// # Panics
 ///
@@ -83,8 +83,9 @@ pub struct TestCluster {
     /// The nodes that the test has neither stopped nor crashed.
     processes: SortedMap<u64, Process>,
     isolated_ids: BTreeSet<u64>,
-    /// A start in progress. It continues if the call that has begun it is cancelled.
+    /// The node that is starting. It is stored here so that it is not lost if the future that started it is dropped.
     pending_start: Option<PendingStart>,
+    /// The clients that [`external_client`](Self::external_client) has opened.
     external_clients: Mutex<Vec<WeakClient>>,
     /// Whether a divergence fails the test. This is `false` if divergence is allowed, and after the replicas were checked.
     pub(super) must_check_divergence: bool,
@@ -104,8 +105,9 @@ impl TestCluster {
     }
 
     pub(super) async fn start_all(mut self) -> Result<TestCluster, TestClusterError> {
-        for id in Vec::from_iter(self.settings.ids()) {
-            self.launch(id, |_| ()).await?;
+        let ids: Vec<u64> = self.settings.ids().collect();
+        for id in ids {
+            self.launch(id, |_builder| {}).await?;
         }
         self.wait_ready().await?;
         Ok(self)
@@ -136,7 +138,7 @@ impl TestCluster {
         self.process(id).control.own_client()
     }
 
-    /// Hands a node to an application that owns its node.
+    /// Takes a node out of the cluster, for an application that needs to own its [`RaftNode`].
     ///
     /// The cluster can still stop, crash and isolate the node, and [`RaftNode::stopped`] then returns `Ok`. After a
     /// [`restart`](Self::restart), take the new node. A node that was taken outlives the cluster.
@@ -147,7 +149,7 @@ impl TestCluster {
     #[must_use = "a node stops when it is dropped"]
     #[track_caller]
     pub fn take(&mut self, id: u64) -> RaftNode {
-        // If the node is missing, this panics with the reason.
+        // `node` panics with a helpful message if the node is unknown, down or already taken.
         let _ = self.node(id);
         self.processes.get_mut(&id).and_then(|process| process.node.take()).expect("the node is there")
     }
@@ -198,12 +200,12 @@ impl TestCluster {
             if let Some(leader) = self.agreed_leader() {
                 return Ok(leader);
             }
-            let ids = Vec::from_iter(self.connected_processes().map(|(id, _)| id.value()));
+            let ids: Vec<u64> = self.connected_processes().map(|(id, _)| id.value()).collect();
             deadline.sleep_or_time_out(format!("the connected nodes {ids:?} have no leader")).await?;
         }
     }
 
-    /// Waits until each node that is neither stopped, crashed nor isolated is [ready](crate::node::Health::ready), and can get partitions.
+    /// Waits until each node that is neither stopped, crashed nor isolated is [ready](crate::node::Health::ready), and can be assigned partitions.
     ///
     /// # Errors
     ///
@@ -256,7 +258,7 @@ impl TestCluster {
         if self.processes.get(&id).is_some_and(Process::is_running) {
             self.stop(id).await?;
         }
-        self.launch(id, |_| ()).await
+        self.launch(id, |_builder| {}).await
     }
 
     /// Replaces the state machine for all later [restarts](Self::restart), as the deployment of another binary does.
@@ -267,7 +269,7 @@ impl TestCluster {
         self.new_state_machine = boxed_factory(new_state_machine);
     }
 
-    /// Drops all datagrams from and to a node and its clients, until [`heal`](Self::heal). That outlasts a restart.
+    /// Drops all datagrams from and to a node and its clients, until [`heal`](Self::heal). A restart does not end that.
     ///
     /// # Errors
     ///
@@ -298,16 +300,22 @@ impl TestCluster {
     pub async fn shutdown(mut self) -> Result<(), TestClusterError> {
         let mut result = self.finish_pending_start().await;
         self.wait_for_state_hashes().await;
-        // The clients need a quorum to release their locks.
-        let clients = self.processes.values().flat_map(|process| process.control.clients());
-        JoinSet::from_iter(clients.map(|client| async move { client.shutdown().await })).join_all().await;
-        for id in Vec::from_iter(self.processes.keys().copied()) {
-            result = result.and(self.stop_process(id).await);
+        // The clients shut down before any node, because they need a quorum to release their locks.
+        let mut client_shutdowns = JoinSet::new();
+        for client in self.processes.values().flat_map(|process| process.control.clients()) {
+            client_shutdowns.spawn(async move { client.shutdown().await });
         }
+        client_shutdowns.join_all().await;
+        let ids: Vec<u64> = self.processes.keys().copied().collect();
+        for id in ids {
+            let stop_result = self.stop_process(id).await;
+            result = result.and(stop_result);
+        }
+        // A divergence takes precedence over the first of the other errors.
         self.check_divergence_once().and(result)
     }
 
-    /// Starts a node with settings that `adjust` changes. Kills its earlier process, if there is one.
+    /// Starts a node, after `adjust` has changed its builder. Kills its earlier process, if there is one.
     #[doc(hidden)]
     pub async fn launch(
         &mut self,
@@ -342,16 +350,18 @@ impl TestCluster {
         Ok(())
     }
 
+    /// Shuts a node down gracefully, and removes its process even if that fails.
     async fn stop_process(&mut self, id: u64) -> Result<(), TestClusterError> {
         self.finish_pending_start().await?;
-        let mut result = Ok(());
-        if let Some(process) = self.processes.get(&id) {
-            result = process.control.stop().await;
-        }
+        let result = match self.processes.get(&id) {
+            Some(process) => process.control.stop().await,
+            None => Ok(()),
+        };
         self.kill_process(id).await?;
         result.map_err(|error| TestClusterError::Node { id, error })
     }
 
+    /// Kills the process of a node, if it has one, and removes it from the cluster.
     async fn kill_process(&mut self, id: u64) -> Result<(), TestClusterError> {
         self.assert_exists(id);
         self.finish_pending_start().await?;
@@ -362,7 +372,7 @@ impl TestCluster {
         Ok(())
     }
 
-    /// Waits until the connected nodes have hashed their latest state, if they can.
+    /// Waits until the connected nodes have hashed their latest state. Without a quorum they cannot, so this does not wait.
     async fn wait_for_state_hashes(&self) {
         let deadline = Instant::now() + STATE_HASH_TIMEOUT;
         let is_hash_pending =
@@ -374,7 +384,7 @@ impl TestCluster {
         }
     }
 
-    /// Reports a divergence once.
+    /// Fails if the replicas have diverged. Later calls succeed, so that `drop` does not repeat what `shutdown` has reported.
     fn check_divergence_once(&mut self) -> Result<(), TestClusterError> {
         let must_check = self.must_check_divergence;
         self.must_check_divergence = false;
@@ -389,7 +399,8 @@ impl TestCluster {
         if self.has_quorum() {
             self.leader().await?;
         }
-        let mut clients = Vec::from_iter(lock(&self.external_clients).iter().filter_map(WeakClient::upgrade));
+        let mut clients: Vec<_> =
+            lock(&self.external_clients).iter().filter_map(WeakClient::upgrade).collect();
         for (_, process) in self.connected_processes() {
             clients.extend(process.control.clients());
         }
@@ -399,13 +410,14 @@ impl TestCluster {
         Ok(())
     }
 
-    /// Checks whether the connected nodes are a quorum, in the view of each one that knows the members.
+    /// Returns whether the connected nodes form a quorum in every Raft membership that one of them has.
     fn has_quorum(&self) -> bool {
-        let ids: BTreeSet<NodeId> = self.connected_processes().map(|(id, _)| id).collect();
-        let memberships = Vec::from_iter(
-            self.connected_processes().filter_map(|(_, process)| process.watched.members.borrow().clone()),
-        );
-        !memberships.is_empty() && memberships.iter().all(|members| members.is_quorum(&ids))
+        let connected_ids: BTreeSet<NodeId> = self.connected_processes().map(|(id, _)| id).collect();
+        let memberships: Vec<_> = self
+            .connected_processes()
+            .filter_map(|(_, process)| process.watched.members.borrow().clone())
+            .collect();
+        !memberships.is_empty() && memberships.iter().all(|members| members.is_quorum(&connected_ids))
     }
 
     /// Returns a leader that has committed an entry in its term, and that all connected members follow.
@@ -418,24 +430,27 @@ impl TestCluster {
     fn is_agreed_leader(&self, id: NodeId, process: &Process) -> bool {
         let leadership = *process.watched.leadership.borrow();
         let Some(members) = process.watched.members.borrow().clone() else { return false };
-        let connected_members =
-            Vec::from_iter(self.connected_processes().filter(|(peer_id, peer)| {
-                members.contains(*peer_id) && peer.watched.members.borrow().is_some()
-            }));
-        let connected_ids = connected_members.iter().map(|(peer_id, _)| *peer_id).collect();
+        let mut connected_ids = BTreeSet::new();
+        let mut do_all_follow = true;
+        for (peer_id, peer) in self.connected_processes() {
+            let has_joined = peer.watched.members.borrow().is_some();
+            if members.contains(peer_id) && has_joined {
+                connected_ids.insert(peer_id);
+                do_all_follow &= peer.watched.leadership.borrow().leader == Some(id);
+            }
+        }
+        // A leader has a fencing token once it has committed an entry in its term.
         let has_committed_in_term = leadership.fencing_token().is_some();
-        has_committed_in_term
-            && members.is_quorum(&connected_ids)
-            && connected_members.iter().all(|(_, peer)| peer.watched.leadership.borrow().leader == Some(id))
+        has_committed_in_term && members.is_quorum(&connected_ids) && do_all_follow
     }
 
     /// Returns the nodes that run and are not isolated.
     fn connected_processes(&self) -> impl Iterator<Item = (NodeId, &Process)> {
-        let connected = self
-            .processes
+        self.processes
             .iter()
-            .filter(|(id, process)| process.is_running() && !self.isolated_ids.contains(id));
-        connected.filter_map(|(id, process)| Some((NodeId::new(*id)?, process)))
+            .filter(|(id, process)| process.is_running() && !self.isolated_ids.contains(id))
+            // IDs start at 1, so each is a valid `NodeId`.
+            .filter_map(|(&id, process)| NodeId::new(id).map(|node_id| (node_id, process)))
     }
 
     #[track_caller]
@@ -447,7 +462,7 @@ impl TestCluster {
 
     #[track_caller]
     fn assert_exists(&self, id: u64) {
-        // This panics for an unknown node.
+        // `port` panics for an unknown node, with a message that lists the valid IDs.
         self.settings.port(id);
     }
 }
@@ -465,7 +480,7 @@ impl Drop for TestCluster {
 impl fmt::Debug for TestCluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TestCluster")
-            .field("started", &Vec::from_iter(self.processes.keys()))
+            .field("started", &self.processes.keys().collect::<Vec<_>>())
             .field("isolated", &self.isolated_ids)
             .finish_non_exhaustive()
     }
@@ -480,6 +495,7 @@ struct PendingStart {
 /// Creates the state machine of the node with this ID.
 type StateMachineFactory = Arc<dyn Fn(u64) -> BoxedMachine + Send + Sync>;
 
+/// Wraps a factory of state machines, to erase their type.
 pub(super) fn boxed_factory<S>(
     new_state_machine: impl Fn(u64) -> S + Send + Sync + 'static,
 ) -> StateMachineFactory
@@ -490,16 +506,18 @@ where
 }
 
 /// Limits the time of a loop that waits for the nodes.
-struct Deadline(Instant);
+struct Deadline {
+    expires_at: Instant,
+}
 
 impl Deadline {
     fn start() -> Deadline {
-        Deadline(Instant::now() + WAIT_TIMEOUT)
+        Deadline { expires_at: Instant::now() + WAIT_TIMEOUT }
     }
 
-    /// Waits until the next check. `description` describes the present state, for the error.
+    /// Sleeps until the next poll. After the deadline, fails with `description`, which says what is still wrong.
     async fn sleep_or_time_out(&self, description: String) -> Result<(), TestClusterError> {
-        if Instant::now() >= self.0 {
+        if Instant::now() >= self.expires_at {
             return Err(TestClusterError::Timeout { what: description, waited: WAIT_TIMEOUT });
         }
         sleep(POLL_INTERVAL).await;

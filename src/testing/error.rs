@@ -41,7 +41,7 @@ pub enum TestClusterError {
     Node {
         /// ID of the node.
         id: u64,
-        /// Why it does not run.
+        /// Why the node is not running.
         error: RaftNodeError,
     },
     /// The state machines of two nodes differ. The nodes have stopped.
@@ -50,14 +50,14 @@ pub enum TestClusterError {
     )]
     #[non_exhaustive]
     Diverged {
-        /// Description of the nodes, and of the place in the log.
+        /// Description of the divergence: which nodes differ, and at which log index.
         what: String,
     },
-    /// The cluster has not reached a state in time. Its nodes keep running.
+    /// The cluster did not elect a leader or become ready in time. Its nodes keep running.
     #[error("{what} after {} s", waited.as_secs())]
     #[non_exhaustive]
     Timeout {
-        /// Description of the state that it is still in.
+        /// Description of what was still wrong, such as `node 2 is not ready`.
         what: String,
         /// Time for which the call has waited.
         waited: Duration,

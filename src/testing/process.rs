@@ -17,10 +17,13 @@ use crate::quic::{
     RaftNodeError, SharedSettings,
 };
 
+/// One run of a node, with its clients. It stands for an OS process, but runs inside the process of the test.
 pub(super) struct Process {
-    /// `None` if the application has taken it.
+    /// `None` after [`TestCluster::take`](super::TestCluster::take).
     pub(super) node: Option<RaftNode>,
+    /// Stops or kills the node, even after it was taken.
     pub(super) control: NodeControl,
+    /// Watch channels with the node's view of the leadership and the members.
     pub(super) watched: Watched,
     pub(super) cable: Cable,
     /// The ID of the node, if it hosts partitions.
@@ -37,14 +40,18 @@ impl Process {
         cable: Cable,
     ) -> Result<Process, TestClusterError> {
         let port = cluster_settings.port(id);
-        // Datagrams that have arrived while a node was down are lost. At the first start, they save its peers a retransmission.
-        if builder.data_dir.exists() {
-            while port.socket.recv(&mut [0]).is_ok() {}
+        // The port stays bound while the node is down, so a restart discards the datagrams that have queued up. The first
+        // start keeps them, which saves the peers a retransmission.
+        let is_restart = builder.data_dir.exists();
+        if is_restart {
+            let mut discarded = [0; 1];
+            while port.socket.recv(&mut discarded).is_ok() {}
         }
         let socket = port.socket.try_clone()?;
         let node_address = port.address;
         let socket_cable = cable.clone();
         let open_socket = Arc::new(move |bind_address: SocketAddr| {
+            // The node gets its reserved socket, and each of its clients a new one.
             let environment = if bind_address == node_address {
                 Environment::on(socket.try_clone()?)
             } else {
@@ -54,13 +61,13 @@ impl Process {
         });
         let observer = cluster_settings.replicas.observer(builder.config.id);
         let partition_host_id = builder.config.partitioning.is_some().then_some(builder.config.id);
-        // The first elections are staggered (50 ms, 200 ms, …), in case a request for votes arrives before the bootstrap. A
-        // recording could not replay this.
-        let first_election_timeout =
-            builder.recorder.is_none().then(|| Duration::from_millis(150 * id - 100));
+        // A flight recording does not store this option, so it could not be replayed.
+        let is_recorded = builder.recorder.is_some();
+        let first_election_timeout = if is_recorded { None } else { Some(staggered_election_timeout(id)) };
         let settings = NodeSettings {
             open_socket,
             options: StartOptions { first_election_timeout, ..StartOptions::default() },
+            // Without settings to share, the node would serve no join requests.
             shared: Some(SharedSettings::default()),
             ..builder.into()
         };
@@ -90,19 +97,24 @@ impl Process {
             Some(Health { ready: Err(reason), .. }) => Ok(Some(reason.to_string())),
             Some(_) => Ok(self.partitions_not_ready_reason().await),
             None if self.is_running() => Ok(Some("it does not answer".to_owned())),
-            None => Err(self.control.stopped().await.err().unwrap_or(RaftNodeError::Stopped)),
+            None => match self.control.stopped().await {
+                Ok(()) => Err(RaftNodeError::Stopped),
+                Err(error) => Err(error),
+            },
         }
     }
 
-    /// Describes why a new topic would leave this node out. A node without replicas is ready in spite of that.
+    /// Describes why the node cannot be assigned partitions yet. Its health does not show that while it has no replicas.
     async fn partitions_not_ready_reason(&self) -> Option<String> {
         let id = self.partition_host_id?;
-        let result = self.control.own_client().metadata().await;
-        match result.map(|(_, metadata)| metadata.node(id).map(|record| record.state)) {
-            Ok(Some(NodeState::Active)) => None,
-            Ok(Some(state)) => Some(format!("its state for partitions is {state:?}")),
-            Ok(None) => Some("it has not registered for partitions".to_owned()),
-            Err(error) => Some(error.to_string()),
+        let metadata = match self.control.own_client().metadata().await {
+            Ok((_, metadata)) => metadata,
+            Err(error) => return Some(error.to_string()),
+        };
+        match metadata.node(id).map(|record| record.state) {
+            Some(NodeState::Active) => None,
+            Some(state) => Some(format!("its state for partitions is {state:?}")),
+            None => Some("it has not registered for partitions".to_owned()),
         }
     }
 
@@ -110,7 +122,14 @@ impl Process {
     pub(super) async fn kill(&self) {
         self.cable.close();
         self.control.kill();
-        // A node that had halted is dead all the same.
+        // An error means that the node had already halted, which is as good as killing it.
         let _ = self.control.stopped().await;
     }
+}
+
+/// Returns a node's first election timeout: 50 ms for node 1, 200 ms for node 2, and so on.
+///
+/// Node 1 normally wins at once. If its vote requests arrive before its peers have bootstrapped, the next node follows soon.
+fn staggered_election_timeout(id: u64) -> Duration {
+    Duration::from_millis(50 + 150 * (id - 1))
 }

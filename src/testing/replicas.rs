@@ -1,7 +1,8 @@
 //! [`Replicas`]: compares the state machines of all nodes of a test.
 //!
-//! The nodes compare their hashes only once per second, which a short test does not wait for. Here, answers are compared as soon
-//! as two nodes have applied the same entries, and states as soon as two have hashed theirs.
+//! A [`Fingerprint`] holds two hashes: one of the state machine's *answers* to the commands in a range of the log, and one of
+//! its state at the end of that range. The nodes compare fingerprints among themselves only once per second, which is too late
+//! for a short test. This module compares them as soon as two nodes have reported one for the same log index.
 
 use std::sync::{Arc, Mutex};
 
@@ -13,35 +14,38 @@ use crate::base::time::Instant;
 use crate::driver::Observer;
 use crate::node::{Event, Fingerprint, Lineage, Node, NotReady, Output};
 
-/// Number of fingerprints that are kept. A node that is further behind is compared at later ones.
+/// Maximum number of reports that are kept. Those with the lowest log indexes are dropped first.
 const FINGERPRINTS_MAX: usize = 10_000;
 
 /// The fingerprints that the nodes of one test have reported. Clones share them.
 #[derive(Clone, Default)]
 pub struct Replicas(Arc<Mutex<Checker>>);
 
+/// Compares each report with the first one for the same part of the log.
 #[derive(Default)]
 struct Checker {
-    /// The first report of each subject, by the last log index that its fingerprint covers.
+    /// The first report for each kind of hash, by the last log index that its fingerprint covers.
     reports: SortedMap<(LogIndex, HashKind), Report>,
     /// For each running node, whether it has applied commands since it last hashed its state.
     is_hash_pending: SortedMap<NodeId, bool>,
+    /// Description of the first divergence.
     divergence: Option<String>,
 }
 
-/// What a comparison is about.
+/// Which of the two hashes of a fingerprint is compared.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 enum HashKind {
-    /// The answers to the entries after this index.
+    /// The answers in the range that starts after this index. Only hashes of the same range are comparable.
     AnswersAfter(LogIndex),
-    /// A node that has restored a snapshot has another range of answers, but must have the same state.
+    /// The state at the end of the range. It is comparable even if the ranges start elsewhere, as after a snapshot restore.
     State,
 }
 
+/// A fingerprint that a node has reported.
 #[derive(Clone, Copy)]
 struct Report {
     node: NodeId,
-    /// A cluster that was recovered or founded again has other entries at the same indexes.
+    /// Identity of the cluster's history. It changes when the cluster is recovered or bootstrapped again.
     lineage: Option<Lineage>,
     fingerprint: Fingerprint,
 }
@@ -63,9 +67,9 @@ impl Replicas {
         lock(&self.0).divergence.clone()
     }
 
-    /// Checks whether a node has yet to hash the state after its last command.
+    /// Returns whether a node has yet to hash the state after its last command.
     pub(super) fn is_hash_pending(&self, node: NodeId) -> bool {
-        lock(&self.0).is_hash_pending.get(&node) == Some(&true)
+        lock(&self.0).is_hash_pending.get(&node).copied().unwrap_or(false)
     }
 }
 
@@ -79,9 +83,11 @@ impl Checker {
         }
     }
 
+    /// Compares one hash of `report` with that of the first report, and records a divergence.
     fn compare(&mut self, kind: HashKind, report: Report) {
         let Report { node, fingerprint, .. } = report;
         let first_report = self.reports.entry((fingerprint.until, kind)).or_insert(report);
+        // Another lineage has other entries at the same indexes, so the comparison starts over.
         if first_report.lineage != report.lineage {
             *first_report = report;
         }
@@ -94,13 +100,15 @@ impl Checker {
             }
             HashKind::AnswersAfter(_) | HashKind::State => None,
         };
-        if let Some(difference) = difference {
+        if let Some(difference) = difference
+            && self.divergence.is_none()
+        {
             let other_party = if first_report.node == node {
                 "before its restart".to_owned()
             } else {
                 format!("node {}", first_report.node)
             };
-            self.divergence.get_or_insert(format!("node {node} has {difference} than {other_party}"));
+            self.divergence = Some(format!("node {node} has {difference} than {other_party}"));
         }
         if self.reports.len() > FINGERPRINTS_MAX {
             self.reports.pop_first();
@@ -108,12 +116,13 @@ impl Checker {
     }
 }
 
+/// Observes one process of a node, and reports its fingerprints to the [`Checker`].
 struct Reporter {
     replicas: Replicas,
     node: NodeId,
     reported_fingerprints: Vec<Fingerprint>,
-    /// The last difference that the node itself has reported. It counts only once the node is not ready because of it,
-    /// since it may be only the order of a `HashMap`.
+    /// The last divergence that the node's own comparison has found. It fails the test only if it also makes the node not
+    /// ready, because it may be harmless, such as the iteration order of a `HashMap`.
     suspected_divergence: Option<String>,
 }
 
@@ -125,20 +134,21 @@ impl<S: StateMachine> Observer<S> for Reporter {
     }
 
     fn settled(&mut self, _now: Instant, node: &Node<S>) {
-        // The command on which a state machine has failed has no answer. A corrected binary gives it one.
+        // A halted node has no answer to the command on which its state machine failed. After a restart with a corrected
+        // binary it has one, which must not count as a divergence.
         if node.halted().is_some() {
             return;
         }
         let fingerprints = node.fingerprints();
         let mut checker = lock(&self.replicas.0);
         checker.is_hash_pending.insert(self.node, node.awaits_comparison());
-        for &fingerprint in
-            fingerprints.iter().filter(|fingerprint| !self.reported_fingerprints.contains(fingerprint))
-        {
-            checker.add_report(Report { node: self.node, lineage: node.lineage(), fingerprint });
+        for &fingerprint in &fingerprints {
+            if !self.reported_fingerprints.contains(&fingerprint) {
+                checker.add_report(Report { node: self.node, lineage: node.lineage(), fingerprint });
+            }
         }
         self.reported_fingerprints = fingerprints;
-        // Only the nodes compare large states.
+        // Fingerprints do not cover large states, so for those the checker adopts the result of the nodes' own comparison.
         if self.suspected_divergence.is_some()
             && checker.divergence.is_none()
             && node.health().ready == Err(NotReady::Diverged)

@@ -24,15 +24,20 @@ const CLUSTER_NAME: &str = "test";
 /// Changes the configuration of a node.
 pub(super) type ConfigureFn = Box<dyn Fn(&mut Config) + Send + Sync>;
 
+/// The resources and settings of a test cluster, which outlive the processes of its nodes.
 pub(super) struct Settings {
-    /// A port stays bound while its node is down, so that no other test gets it.
+    /// The port of each node, by its ID. A port stays bound while its node is down, so that no other test gets it.
     ports: SortedMap<u64, Port>,
+    /// Parent of the data directories.
     pub(super) temp_dir: Arc<TempDir>,
     pub(super) authority: Authority,
+    /// Detects whether the state machines of the nodes diverge.
     pub(super) replicas: Replicas,
+    /// Callbacks that run in order whenever a node starts.
     configure: Vec<ConfigureFn>,
 }
 
+/// A UDP port that is reserved for one node.
 pub(super) struct Port {
     pub(super) socket: UdpSocket,
     pub(super) address: SocketAddr,
@@ -40,9 +45,9 @@ pub(super) struct Port {
 
 impl Settings {
     pub(super) fn new(node_count: u64, configure: Vec<ConfigureFn>) -> Result<Settings, TestClusterError> {
-        let limit = to_u64(MEMBERS_MAX);
-        if !(1..=limit).contains(&node_count) {
-            return Err(TestClusterError::Size { nodes: node_count, limit });
+        let node_count_max = to_u64(MEMBERS_MAX);
+        if !(1..=node_count_max).contains(&node_count) {
+            return Err(TestClusterError::Size { nodes: node_count, limit: node_count_max });
         }
         if is_clock_paused() {
             return Err(TestClusterError::PausedClock);
@@ -84,20 +89,22 @@ impl Settings {
         self.temp_dir.path().join(format!("node-{id}"))
     }
 
+    /// Issues a certificate with the role of `caller`.
     pub(super) fn credentials(&self, caller: Caller) -> Result<Credentials, CredentialsError> {
         self.authority.issue(Identity { caller, cluster: CLUSTER_NAME.parse().expect("a valid name") })
     }
 
-    /// Returns the settings with which a node starts.
+    /// Returns the builder with which a node starts.
     pub(super) fn node_builder(&self, id: u64) -> Result<NodeBuilder, CredentialsError> {
         let bind_address = self.port(id).address;
+        // `port` has checked that `id` is in `1..=node_count`.
         let node_id = NodeId::new(id).expect("there is no port 0");
         let peers = self.ids().filter(|peer| *peer != id).map(|peer| self.address(peer)).collect();
         let mut config = Config::new(node_id, self.address(id), peers);
-        // Many unoptimized clusters share the cores of a test host. That must not cause elections.
+        // Many tests run in parallel, in debug builds. Long timeouts keep that load from causing elections.
         config.timing.election_timeout = Duration::from_secs(1)..Duration::from_secs(2);
         config.timing.heartbeat_interval = Duration::from_millis(100);
-        // There is no earlier cluster to wait for.
+        // Bootstrap at once, because there is no existing cluster to discover.
         config.limits.founding_delay = Duration::ZERO;
         config.partitioning =
             Some(Partitioning { settings: controller_settings(), ..Partitioning::default() });
@@ -113,16 +120,18 @@ impl Settings {
     }
 }
 
-/// Returns settings with which a node registers at once, is fenced soon after a crash, and is never held back for restarting often.
+/// Returns settings for the partition controller that fence a crashed node soon, and unfence a restarted one without backoff.
 fn controller_settings() -> controller::Settings {
-    let short_delay = Duration::from_millis(100);
-    let fencing_timeout = Duration::from_secs(2);
+    let heartbeat_interval = Duration::from_millis(100);
+    let heartbeat_timeout = Duration::from_secs(2);
     controller::Settings {
-        beat_interval: short_delay,
-        fence_delay: fencing_timeout,
-        silence_max: fencing_timeout,
-        unfence_hold: short_delay,
-        unfence_hold_max: short_delay,
+        beat_interval: heartbeat_interval,
+        // The timeout is the same whether or not SWIM considers the node dead.
+        fence_delay: heartbeat_timeout,
+        silence_max: heartbeat_timeout,
+        // A fenced node is unfenced after one interval, however often it was fenced before.
+        unfence_hold: heartbeat_interval,
+        unfence_hold_max: heartbeat_interval,
         ..controller::Settings::default()
     }
 }

@@ -7,7 +7,7 @@
 //! member.
 //!
 //! ```text
-//!   entries   [ own | … two in a cache line … ]     a `MemberIndex` is a position in this array
+//!   entries   [ own | … two in a cache line … ]     a `MemberIndex` is an index into this array
 //!   details   [ own | … ]                           empty until a member needs one
 //!   cells     hash of the id ──► index              linear probing; the cells of a bucket are adjacent
 //!   live      [ not yet probed │ probed ]           indexes; also used for random choices
@@ -15,8 +15,8 @@
 //!   positions for each index, its position in live or dead
 //! ```
 //!
-//! *Probe order* (SWIM §4.3): each step swaps a random member of the part that is not yet probed to the
-//! boundary. That is a shuffle, distributed over the round. All steps cost the same, a new member enters at a
+//! *Probe order* (SWIM §4.3): each step picks a random member that is not yet probed, and swaps it into the probed part
+//! of `live`. That is a Fisher-Yates shuffle, spread over the round. All steps cost the same, a new member enters at a
 //! uniformly random position, and no member waits longer than `2n - 1` steps.
 //!
 //! *The membership hash* is the XOR of a fingerprint of each live member, which covers its ID, epoch and
@@ -34,40 +34,41 @@ use std::borrow::Cow;
 use serde::{Deserialize, Serialize};
 
 use super::epoch::Epoch;
-use super::member::{CompactAddress, Record, State};
+use super::member::{CompactAddress, NO_METADATA_VERSION, NO_PORT, NO_ZONE, Record, State};
 use crate::base::id::NodeId;
 use crate::base::primitives::{to_u64, to_usize};
 use crate::base::rng::Stream;
 use crate::base::sorted_map::SortedMap;
 
-/// Number of buckets of the membership hash.
-pub(super) const BUCKET_COUNT: usize = 256;
+/// Number of top bits of an ID's hash that select its bucket.
 const BUCKET_BITS: u32 = 8;
-/// Number of entries from which on the table keeps the hashes of its buckets.
+/// Number of buckets of the membership hash.
+pub(super) const BUCKET_COUNT: usize = 1 << BUCKET_BITS;
+/// A table that grows beyond this number of entries caches the hashes of its buckets.
 const BUCKET_CACHE_ENTRIES_MIN: usize = 512;
 /// Number of cells of the smallest hash table. The number is always a power of two.
 const CELLS_MIN: usize = 16;
 
-/// Failure domain of a member that has none.
-const NO_ZONE: u16 = 0;
+/// Number of leading bytes of an IPv6 address that are stored in [`Details`]. The last four are in the [`Entry`].
+const IP_PREFIX_BYTES: usize = 12;
 /// Record hash of a member whose record for its current epoch has not arrived.
 pub(super) const NO_RECORD_HASH: u32 = 0;
 
-/// Position of a member's entry in the table. It is stored plus one, so that an `Option` of it needs no more space.
+/// Index of a member's entry in the table. It is stored plus one, so that an `Option` of it needs no more space.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(super) struct MemberIndex(NonZeroU32);
 
 impl MemberIndex {
-    /// Position of this member's own entry. It is in neither `live` nor `dead`, because no member probes
+    /// Index of this member's own entry. It is in neither `live` nor `dead`, because no member probes
     /// itself.
     pub(super) const OWN: MemberIndex = MemberIndex(NonZeroU32::MIN);
 
     fn new(raw_index: usize) -> MemberIndex {
-        let number = u32::try_from(raw_index + 1).expect("there are fewer than 2^32 members");
-        MemberIndex(NonZeroU32::new(number).expect("one more than an index"))
+        let one_based = u32::try_from(raw_index + 1).expect("there are fewer than 2^32 members");
+        MemberIndex(NonZeroU32::new(one_based).expect("one more than an index"))
     }
 
-    /// Returns the index of the entry, counted from 0.
+    /// Returns the raw index, counted from 0.
     pub(super) fn as_usize(self) -> usize {
         to_usize(self.0.get() - 1)
     }
@@ -85,21 +86,21 @@ pub(super) struct Entry {
     /// ID of the member; `None` in a free entry.
     id: Option<NodeId>,
     pub(super) epoch: Epoch,
-    /// Last four bytes of the IP address. An IPv4 address has no others.
+    /// The IPv4 address, or the last four bytes of the IPv6 address.
     host: [u8; 4],
     port: u16,
     pub(super) state: State,
-    /// The epoch is known only from an accusation. The record that belongs to it has not arrived, and the other
-    /// fields are from an earlier one.
+    /// Whether `epoch` is known only from an accusation. The member's record for that epoch has not arrived, so the
+    /// address, the boot number and the details are from an earlier record.
     pub(super) is_record_outdated: bool,
     /// Boot number of the member's process.
     pub(super) boot: u32,
-    /// Time of the last change of state, in seconds of the driver's time.
+    /// Time of the last change of `state`, in seconds on the monotonic clock.
     pub(super) since: u32,
 }
 
 impl Entry {
-    fn of(record: &Record, state: State, now_seconds: u32) -> Entry {
+    fn of(record: &Record, state: State, since_seconds: u32) -> Entry {
         let address = CompactAddress::of(record.address);
         Entry {
             id: Some(record.id),
@@ -107,10 +108,9 @@ impl Entry {
             host: ip_tail_of(address),
             port: address.port,
             state,
-            // Port 0 marks a member that is known only from a Dead or Left claim.
-            is_record_outdated: address.port == 0,
+            is_record_outdated: !record.has_address(),
             boot: record.boot,
-            since: now_seconds,
+            since: since_seconds,
         }
     }
 
@@ -119,17 +119,17 @@ impl Entry {
         self.id.expect("a free entry is not looked at")
     }
 
-    /// Checks that the address is unknown, because only a Dead or Left claim has arrived.
+    /// Returns whether the address is unknown, because only a Dead or Left claim has arrived.
     pub(super) fn is_address_unknown(&self) -> bool {
-        self.port == 0
+        self.port == NO_PORT
     }
 }
 
 /// The part of a member's record that needs storing only in clusters with IPv6, failure domains or metadata.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 struct Details {
-    /// First twelve bytes of the IP address.
-    network: [u8; 12],
+    /// Prefix of the IP address, which [`Entry::host`] completes.
+    network: [u8; IP_PREFIX_BYTES],
     zone: u16,
     metadata_version: u32,
     metadata_hash: u32,
@@ -141,13 +141,13 @@ impl Details {
         // The prefix of an IPv4-mapped IPv6 address.
         network: [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff],
         zone: NO_ZONE,
-        metadata_version: 0,
+        metadata_version: NO_METADATA_VERSION,
         metadata_hash: 0,
     };
 
     fn of(record: &Record) -> Details {
-        let mut network = [0; 12];
-        network.copy_from_slice(&CompactAddress::of(record.address).ip[..12]);
+        let mut network = [0; IP_PREFIX_BYTES];
+        network.copy_from_slice(&CompactAddress::of(record.address).ip[..IP_PREFIX_BYTES]);
         let Record { zone, metadata_version, metadata_hash, .. } = *record;
         Details { network, zone, metadata_version, metadata_hash }
     }
@@ -155,7 +155,7 @@ impl Details {
 
 fn ip_tail_of(address: CompactAddress) -> [u8; 4] {
     let mut ip_tail = [0; 4];
-    ip_tail.copy_from_slice(&address.ip[12..]);
+    ip_tail.copy_from_slice(&address.ip[IP_PREFIX_BYTES..]);
     ip_tail
 }
 
@@ -175,15 +175,15 @@ pub(super) struct Table {
     unprobed_count: usize,
     /// Members that are dead or have left.
     dead: Vec<MemberIndex>,
-    /// Position of each member in `live` or `dead`, by index.
+    /// Position of each member in `live` or `dead`, by index. The value for [`MemberIndex::OWN`] is unused.
     positions: Vec<u32>,
-    /// Number of live members in each failure domain, without this one. Domain 0 means none and is not counted.
+    /// Number of live members in each failure domain, without this one. [`NO_ZONE`] is not counted.
     count_by_zone: SortedMap<u16, usize>,
     /// The membership hash.
     hash: u64,
-    /// Hash of each bucket. Empty in a small table.
+    /// Cached hash of each bucket. Empty until the table outgrows [`BUCKET_CACHE_ENTRIES_MIN`].
     buckets: Vec<u64>,
-    /// Number of accesses to cells and entries, to show that the cost does not grow with the table.
+    /// Number of accesses to entries and positions. Tests use it to check that no operation grows with the table.
     work: Cell<u64>,
 }
 
@@ -204,8 +204,8 @@ impl Table {
             buckets: Vec::new(),
             work: Cell::new(0),
         };
-        let now_seconds = 0;
-        table.entries.push(Entry::of(own_record, State::Alive, now_seconds));
+        let since_seconds = 0;
+        table.entries.push(Entry::of(own_record, State::Alive, since_seconds));
         table.set_details(MemberIndex::OWN, Details::of(own_record));
         table.add_to_cells(MemberIndex::OWN);
         table.toggle_in_hash(MemberIndex::OWN);
@@ -222,7 +222,7 @@ impl Table {
         self.entries.len() - self.free_indexes.len()
     }
 
-    /// Returns the number of entries, including free ones.
+    /// Returns the exclusive upper bound of the raw indexes: the number of entries, including free ones.
     pub(super) fn index_bound(&self) -> usize {
         self.entries.len()
     }
@@ -239,7 +239,9 @@ impl Table {
     pub(super) fn live_at(&self, raw_index: usize) -> Option<MemberIndex> {
         let index = MemberIndex::new(raw_index);
         let entry = self.entry(index);
-        (index != MemberIndex::OWN && entry.id.is_some() && entry.state.is_live()).then_some(index)
+        let is_free = entry.id.is_none();
+        let is_live_peer = index != MemberIndex::OWN && !is_free && entry.state.is_live();
+        is_live_peer.then_some(index)
     }
 
     /// Returns the number of live members in a failure domain, without this one.
@@ -250,7 +252,6 @@ impl Table {
         self.count_by_zone.get(&zone).copied().unwrap_or_default()
     }
 
-    /// Returns the membership hash.
     pub(super) fn membership_hash(&self) -> u64 {
         self.hash
     }
@@ -276,20 +277,19 @@ impl Table {
         bucket_hashes
     }
 
-    /// Returns the number of accesses so far.
+    /// Returns the number of accesses to entries and positions so far.
     pub(super) fn access_count(&self) -> u64 {
         self.work.get()
     }
 
-    /// Returns the heap size in bytes.
     pub(super) fn heap_bytes(&self) -> usize {
+        let index_capacity = self.cells.capacity()
+            + self.live.capacity()
+            + self.dead.capacity()
+            + self.free_indexes.capacity();
         self.entries.capacity() * size_of::<Entry>()
             + self.details.capacity() * size_of::<Details>()
-            + (self.cells.capacity()
-                + self.live.capacity()
-                + self.dead.capacity()
-                + self.free_indexes.capacity())
-                * size_of::<MemberIndex>()
+            + index_capacity * size_of::<MemberIndex>()
             + self.positions.capacity() * size_of::<u32>()
             + self.buckets.capacity() * size_of::<u64>()
     }
@@ -324,7 +324,7 @@ impl Table {
         self.details(index).zone
     }
 
-    /// Checks that `record` has the same boot number but another address, so that two processes share this ID.
+    /// Returns whether `record` has the same boot number but another address, so that two processes share this ID.
     pub(super) fn conflicts_with(&self, index: MemberIndex, record: &Record) -> bool {
         self.entry(index).boot == record.boot
             && self.compact_address(index) != CompactAddress::of(record.address)
@@ -346,9 +346,12 @@ impl Table {
         let boot_port_zone =
             u64::from(entry.boot) << 32 | u64::from(entry.port) << 16 | u64::from(details.zone);
         let metadata = u64::from(details.metadata_version) << 32 | u64::from(details.metadata_hash);
-        let mixed =
-            [ip_front, ip_back, boot_port_zone, metadata].into_iter().fold(0, |hash, part| mix(hash ^ part));
-        u32::try_from(mixed >> 32).expect("the upper half fits").max(NO_RECORD_HASH + 1)
+        let mut mixed = 0;
+        for part in [ip_front, ip_back, boot_port_zone, metadata] {
+            mixed = mix(mixed ^ part);
+        }
+        let hash = u32::try_from(mixed >> 32).expect("the upper half fits");
+        if hash == NO_RECORD_HASH { NO_RECORD_HASH + 1 } else { hash }
     }
 
     pub(super) fn find(&self, id: NodeId) -> Option<MemberIndex> {
@@ -357,7 +360,7 @@ impl Table {
             if self.entry(index).id == Some(id) {
                 return Some(index);
             }
-            cell = (cell + 1) & (self.cells.len() - 1);
+            cell = self.wrap_cell(cell + 1);
         }
         None
     }
@@ -373,17 +376,19 @@ impl Table {
         debug_assert!(self.find(record.id).is_none(), "node {} is in the table twice", record.id);
         let entry = Entry::of(record, state, now_seconds);
         let index = self.free_indexes.pop().unwrap_or_else(|| MemberIndex::new(self.entries.len()));
-        if index.as_usize() == self.entries.len() {
+        let is_appended = index.as_usize() == self.entries.len();
+        if is_appended {
             if self.entries.len() == BUCKET_CACHE_ENTRIES_MIN {
                 self.buckets = self.compute_bucket_hashes();
             }
             push_with_slow_growth(&mut self.entries, entry);
+            // `add_to_list` sets the actual position.
             push_with_slow_growth(&mut self.positions, 0);
         } else {
             self.entries[index.as_usize()] = entry;
         }
         self.set_details(index, Details::of(record));
-        // The load factor stays at most 80%.
+        // The load factor stays at most 80%. Growing rehashes all entries, including the new one.
         if self.len() * 5 > self.cells.len() * 4 {
             self.grow_cells();
         } else {
@@ -404,6 +409,7 @@ impl Table {
     ) {
         let old_state = self.entry(index).state;
         if old_state.is_live() {
+            // This removes the old fingerprint. The new one is added below.
             self.toggle_in_hash(index);
         }
         let changes_liveness = old_state.is_live() != state.is_live();
@@ -411,6 +417,7 @@ impl Table {
             self.remove_from_list(index);
         }
         let entry = &mut self.entries[index.as_usize()];
+        // A peer's record for the new epoch has yet to arrive.
         if epoch > entry.epoch && index != MemberIndex::OWN {
             entry.is_record_outdated = true;
         }
@@ -436,11 +443,12 @@ impl Table {
         rng: &mut Stream,
     ) {
         let old_state = self.entry(index).state;
-        let keeps_list = old_state.is_live() == state.is_live();
+        let changes_liveness = old_state.is_live() != state.is_live();
         if old_state.is_live() {
+            // This removes the old fingerprint. The new one is added below.
             self.toggle_in_hash(index);
         }
-        if !keeps_list {
+        if changes_liveness {
             self.remove_from_list(index);
         }
         let old_zone = self.zone(index);
@@ -448,7 +456,7 @@ impl Table {
         let since = if old_state == state { self.entries[index.as_usize()].since } else { now_seconds };
         self.entries[index.as_usize()] =
             Entry { is_record_outdated: false, ..Entry::of(record, state, since) };
-        if !keeps_list {
+        if changes_liveness {
             self.add_to_list(index, rng);
         } else if state.is_live() {
             self.toggle_in_hash(index);
@@ -459,7 +467,7 @@ impl Table {
         }
     }
 
-    /// Removes a member that is not live. No update about it may be queued.
+    /// Removes a member that is not live. Its index is reused, so the caller must first drop any queued update about it.
     pub(super) fn remove(&mut self, index: MemberIndex) {
         assert!(!self.entry(index).state.is_live(), "only the dead are forgotten");
         self.remove_from_list(index);
@@ -495,18 +503,15 @@ impl Table {
 
     /// Returns all members in one bucket, including dead ones and this one.
     pub(super) fn members_in_bucket(&self, bucket: usize) -> impl Iterator<Item = MemberIndex> {
-        // In a small hash table, several buckets share a cell.
+        // The home cells of the bucket are `home_start..home_end`. In a small hash table, several buckets share one.
         let cell_count = self.cells.len();
         let home_start = bucket * cell_count / BUCKET_COUNT;
         let home_end = ((bucket + 1) * cell_count).div_ceil(BUCKET_COUNT);
-        // The cell of a member is its home cell or one after it, with no empty cell in between.
-        let following_cells =
-            (home_end..home_start + self.cells.len()).map(|cell| cell & (self.cells.len() - 1));
-        let in_following_cells = following_cells.map_while(|cell| self.cells[cell]);
+        // Collisions push members beyond that range, but never beyond an empty cell.
+        let other_cells = (home_end..home_start + cell_count).map(|cell| self.wrap_cell(cell));
+        let overflowed = other_cells.map_while(|cell| self.cells[cell]);
         let in_home_cells = (home_start..home_end).filter_map(|cell| self.cells[cell]);
-        in_home_cells
-            .chain(in_following_cells)
-            .filter(move |index| bucket_of(self.entry(*index).id()) == bucket)
+        in_home_cells.chain(overflowed).filter(move |index| bucket_of(self.entry(*index).id()) == bucket)
     }
 
     /// Checks the invariants between the parts of the table.
@@ -580,12 +585,12 @@ impl Table {
     fn compact_address(&self, index: MemberIndex) -> CompactAddress {
         let entry = &self.entries[index.as_usize()];
         let mut ip = [0; 16];
-        ip[..12].copy_from_slice(&self.details(index).network);
-        ip[12..].copy_from_slice(&entry.host);
+        ip[..IP_PREFIX_BYTES].copy_from_slice(&self.details(index).network);
+        ip[IP_PREFIX_BYTES..].copy_from_slice(&entry.host);
         CompactAddress { ip, port: entry.port }
     }
 
-    /// Adds a member to `live`, at a random position in the probe order, or to `dead`.
+    /// Adds a member to `live` or `dead`. A live one also enters the probe order, the membership hash and its zone's count.
     fn add_to_list(&mut self, index: MemberIndex, rng: &mut Stream) {
         if !self.entry(index).state.is_live() {
             self.set_list_position(index, self.dead.len());
@@ -604,7 +609,7 @@ impl Table {
         self.add_to_zone(self.zone(index));
     }
 
-    /// Removes a member from `live` or `dead`. The unprobed members stay at the front of `live`.
+    /// Removes a member from `live` and its zone's count, or from `dead`. The caller updates the membership hash.
     fn remove_from_list(&mut self, index: MemberIndex) {
         let mut position = self.list_position(index);
         if !self.entry(index).state.is_live() {
@@ -615,6 +620,7 @@ impl Table {
             return;
         }
         self.remove_from_zone(self.zone(index));
+        // An unprobed member first moves into the probed part, so that the unprobed ones stay at the front.
         if position < self.unprobed_count {
             self.unprobed_count -= 1;
             self.swap_live(position, self.unprobed_count);
@@ -639,17 +645,20 @@ impl Table {
         }
     }
 
+    /// Returns a member's share of the membership hash. Peers compare that hash, so the computation never changes.
     fn fingerprint(&self, index: MemberIndex) -> u64 {
         let entry = &self.entries[index.as_usize()];
         let id_and_epoch = entry.id().value() ^ entry.epoch.value().rotate_left(17);
         mix(mix(id_and_epoch) ^ u64::from(self.record_hash(index)))
     }
 
-    /// Adds a member to the membership hash, or removes it.
+    /// XORs a member's fingerprint into the membership hash, which adds it if it is absent, and removes it otherwise.
     fn toggle_in_hash(&mut self, index: MemberIndex) {
         let fingerprint = self.fingerprint(index);
         self.hash ^= fingerprint;
-        if let Some(bucket_hash) = self.buckets.get_mut(bucket_of(self.entries[index.as_usize()].id())) {
+        let bucket = bucket_of(self.entries[index.as_usize()].id());
+        // A small table caches no bucket hashes.
+        if let Some(bucket_hash) = self.buckets.get_mut(bucket) {
             *bucket_hash ^= fingerprint;
         }
     }
@@ -657,32 +666,38 @@ impl Table {
     /// Returns the home cell of a member, where a search begins. It is given by the top bits of the hash, so
     /// that the cells of a bucket are adjacent.
     fn home_cell(&self, id: NodeId) -> usize {
-        home_cell(id, self.cells.len())
+        to_usize(mix(id.value()) >> (u64::BITS - self.cells.len().ilog2()))
+    }
+
+    /// Returns `cell` modulo the number of cells, which is a power of two.
+    fn wrap_cell(&self, cell: usize) -> usize {
+        cell & (self.cells.len() - 1)
     }
 
     fn add_to_cells(&mut self, index: MemberIndex) {
         let mut cell = self.home_cell(self.entries[index.as_usize()].id());
         while self.cells[cell].is_some() {
-            cell = (cell + 1) & (self.cells.len() - 1);
+            cell = self.wrap_cell(cell + 1);
         }
         self.cells[cell] = Some(index);
     }
 
-    /// Removes a member from the hash table, and closes the gap, so that a search can stop at the first empty cell.
+    /// Removes a member from the hash table by backward-shift deletion, so that a search can stop at the first empty cell.
     fn remove_from_cells(&mut self, index: MemberIndex) {
-        let mask = self.cells.len() - 1;
         let mut gap = self.home_cell(self.entries[index.as_usize()].id());
         while self.cells[gap] != Some(index) {
-            gap = (gap + 1) & mask;
+            gap = self.wrap_cell(gap + 1);
         }
         let mut cell = gap;
         loop {
-            cell = (cell + 1) & mask;
-            let Some(next_index) = self.cells[cell] else { break };
-            let home_cell = self.home_cell(self.entries[next_index.as_usize()].id());
-            // The member may move into the gap if the gap is not before its home cell, in cyclic order.
-            if (cell.wrapping_sub(home_cell) & mask) >= (cell.wrapping_sub(gap) & mask) {
-                self.cells[gap] = Some(next_index);
+            cell = self.wrap_cell(cell + 1);
+            let Some(occupant) = self.cells[cell] else { break };
+            let home_cell = self.home_cell(self.entries[occupant.as_usize()].id());
+            let distance_from_home = self.wrap_cell(cell.wrapping_sub(home_cell));
+            let distance_from_gap = self.wrap_cell(cell.wrapping_sub(gap));
+            // The occupant may move back into the gap, unless that is before its home cell.
+            if distance_from_home >= distance_from_gap {
+                self.cells[gap] = Some(occupant);
                 gap = cell;
             }
         }
@@ -700,28 +715,24 @@ impl Table {
     }
 }
 
-/// Mixes the bits of a number. The key is fixed, because IDs come from certificates and not from attackers.
+/// Hashes a number with the constants of `SplitMix64`. The hash needs no secret key, because IDs
+/// come from certificates and not from attackers.
 fn mix(value: u64) -> u64 {
     let value = (value ^ 0x9e37_79b9_7f4a_7c15).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let value = (value ^ (value >> 30)).wrapping_mul(0x94d0_49bb_1331_11eb);
     value ^ (value >> 31)
 }
 
-fn home_cell(id: NodeId, cell_count: usize) -> usize {
-    to_usize(mix(id.value()) >> (64 - cell_count.ilog2()))
-}
-
 fn bucket_of(id: NodeId) -> usize {
-    to_usize(mix(id.value()) >> (64 - BUCKET_BITS))
+    to_usize(mix(id.value()) >> (u64::BITS - BUCKET_BITS))
 }
 
 /// Returns a random number in `0..bound`.
 pub(super) fn random_position(rng: &mut Stream, bound: usize) -> usize {
-    let bound = to_u64(bound);
-    to_usize(rng.below(bound))
+    to_usize(rng.below(to_u64(bound)))
 }
 
-/// Appends a value. A full array grows by an eighth, because doubling could waste half of the table's memory.
+/// Appends a value. A full array grows by about an eighth, because doubling could waste half of the table's memory.
 fn push_with_slow_growth<T>(array: &mut Vec<T>, value: T) {
     if array.len() == array.capacity() {
         array.reserve_exact(array.len() / 8 + 4);
