@@ -24,13 +24,13 @@ use crate::kit::quic::entropy;
 use crate::kit::quic::socket::AlwaysWritable;
 
 /// The name that resolves to the addresses of all sockets so far. Any other name must be an address.
-pub(super) const EVERY_SOCKET: &str = "service:7000";
+pub(super) const ALL_SOCKETS_NAME: &str = "service:7000";
 /// Bytes of the IP and UDP headers of a datagram.
-const HEADER_BYTES: u64 = 28;
+const IP_AND_UDP_HEADER_BYTES: u64 = 28;
 /// Size of the largest packet that the link carries, in bytes.
 const MTU_BYTES: u64 = 1500;
 /// Bytes that the link's queue holds in addition to what it transmits within its maximum queueing delay.
-const QUEUE_BYTES: u64 = 32 * 1024;
+const QUEUE_EXTRA_BYTES: u64 = 32 * 1024;
 
 /// Runs a world on a runtime whose clock is paused.
 pub(super) fn run_paused<T>(seed: Seed, world: impl Future<Output = T>) -> T {
@@ -50,7 +50,7 @@ struct State {
     seed: Seed,
     started_at: Instant,
     socket_count: u64,
-    bandwidth_mbits: u64,
+    bandwidth_mbps: u64,
     one_way_delay: Duration,
     /// Longest time for which a packet waits.
     queue_delay_max: Duration,
@@ -75,7 +75,7 @@ struct Flow {
 #[derive(Debug, Default)]
 struct Mailbox {
     /// Datagrams by their times of arrival and their sequence numbers.
-    arriving: SortedMap<(Instant, u64), Datagram>,
+    datagrams: SortedMap<(Instant, u64), Datagram>,
     waker: Option<Waker>,
 }
 
@@ -102,7 +102,7 @@ fn is_far(address: SocketAddr) -> bool {
 
 impl Wire {
     pub(super) fn new(
-        bandwidth_mbits: u64,
+        bandwidth_mbps: u64,
         round_trip: Duration,
         queue_delay_max: Duration,
         seed: Seed,
@@ -113,7 +113,7 @@ impl Wire {
             seed,
             started_at: Instant::now(),
             socket_count: 0,
-            bandwidth_mbits,
+            bandwidth_mbps,
             one_way_delay,
             queue_delay_max,
             to_near_busy_until: now,
@@ -178,7 +178,7 @@ impl Clock for Wire {
 impl Resolver for Wire {
     fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
         let addresses = match name.as_str() {
-            EVERY_SOCKET => Ok(lock(&self.0).mailboxes.keys().copied().collect()),
+            ALL_SOCKETS_NAME => Ok(lock(&self.0).mailboxes.keys().copied().collect()),
             literal => literal.parse().map(|address| vec![address]).map_err(io::Error::other),
         };
         Box::pin(async { addresses })
@@ -187,12 +187,12 @@ impl Resolver for Wire {
 
 impl State {
     /// Returns when a packet arrives on the other side, unless it is dropped.
-    fn transmit(&mut self, to_far: bool, bytes: u64) -> Option<Instant> {
+    fn enqueue_on_link(&mut self, to_far: bool, bytes: u64) -> Option<Instant> {
         let now = Instant::now();
         // At 1 Mbit/s, a byte takes 8,000 ns.
-        let transmission_time = |bytes: u64| Duration::from_nanos(bytes * 8000 / self.bandwidth_mbits);
+        let transmission_time = |bytes: u64| Duration::from_nanos(bytes * 8000 / self.bandwidth_mbps);
         let busy_until = if to_far { &mut self.to_far_busy_until } else { &mut self.to_near_busy_until };
-        let is_queue_full = *busy_until > now + transmission_time(QUEUE_BYTES) + self.queue_delay_max;
+        let is_queue_full = *busy_until > now + transmission_time(QUEUE_EXTRA_BYTES) + self.queue_delay_max;
         if bytes > MTU_BYTES || is_queue_full {
             return None;
         }
@@ -209,7 +209,7 @@ impl AsyncUdpSocket for Socket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let state = &mut *lock(&self.wire.0);
         let to = transmit.destination;
-        let bytes = HEADER_BYTES + to_u64(transmit.contents.len());
+        let bytes = IP_AND_UDP_HEADER_BYTES + to_u64(transmit.contents.len());
         let arrives_at = if is_far(to) == is_far(self.address) {
             Some(Instant::now())
         } else {
@@ -218,18 +218,18 @@ impl AsyncUdpSocket for Socket {
                 .sent_bytes
                 .entry(Flow { to_far: is_far(to), near_host: near_address.ip() })
                 .or_default() += bytes;
-            state.transmit(is_far(to), bytes)
+            state.enqueue_on_link(is_far(to), bytes)
         };
         if let Some(arrives_at) = arrives_at
             && let Some(mailbox) = state.mailboxes.get_mut(&to)
         {
             state.datagram_count += 1;
             let arrives_first = mailbox
-                .arriving
+                .datagrams
                 .first_key_value()
                 .is_none_or(|((first_arrival, _), _)| arrives_at < *first_arrival);
             let datagram = Datagram { from: self.address, payload: transmit.contents.to_vec() };
-            mailbox.arriving.insert((arrives_at, state.datagram_count), datagram);
+            mailbox.datagrams.insert((arrives_at, state.datagram_count), datagram);
             // The receiver's timer is set for the datagram that was first until now.
             if arrives_first && let Some(waker) = mailbox.waker.take() {
                 waker.wake();
@@ -247,13 +247,13 @@ impl AsyncUdpSocket for Socket {
         let mut state = lock(&self.wire.0);
         let mailbox = state.mailboxes.entry(self.address).or_default();
         mailbox.waker = Some(context.waker().clone());
-        let Some((&(arrives_at, _), _)) = mailbox.arriving.first_key_value() else { return Poll::Pending };
+        let Some((&(arrives_at, _), _)) = mailbox.datagrams.first_key_value() else { return Poll::Pending };
         if Instant::now() < arrives_at {
             let mut timer = lock(&self.timer);
             timer.as_mut().reset(arrives_at);
             ready!(timer.as_mut().poll(context));
         }
-        let (_, Datagram { from, payload }) = mailbox.arriving.pop_first().expect("a datagram is due");
+        let (_, Datagram { from, payload }) = mailbox.datagrams.pop_first().expect("a datagram is due");
         let length = payload.len().min(buffers[0].len());
         buffers[0][..length].copy_from_slice(&payload[..length]);
         meta[0] = RecvMeta { addr: from, len: length, stride: length, ..RecvMeta::default() };

@@ -84,11 +84,11 @@ pub(super) fn check(rng: &mut Stream, _marks: &mut MarkCounts) {
 
 /// Starts three healthy nodes on a fast link without delay.
 async fn start_cluster(seed: Seed) -> Cluster {
-    let bandwidth_mbits = 100;
+    let bandwidth_mbps = 100;
     let round_trip = Duration::ZERO;
     let queue_delay_max = Duration::ZERO;
     let overloaded_node = None;
-    Cluster::start(Wire::new(bandwidth_mbits, round_trip, queue_delay_max, seed), overloaded_node).await
+    Cluster::start(Wire::new(bandwidth_mbps, round_trip, queue_delay_max, seed), overloaded_node).await
 }
 
 /// Creates a topic with one partition, and then again with the same or another number of partitions.

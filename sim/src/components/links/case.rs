@@ -43,7 +43,7 @@ pub struct Case {
     pub(super) transfer: Transfer,
     pub(super) partition_count: u32,
     /// Bandwidth of the link in Mbit/s.
-    pub(super) bandwidth_mbits: u64,
+    pub(super) bandwidth_mbps: u64,
     pub(super) round_trip: Duration,
     pub(super) record_bytes: u64,
     /// Longest time for which a packet waits in the link's queue.
@@ -74,7 +74,7 @@ impl Case {
             transfer: [Transfer::Produce, Transfer::Consume, Transfer::CatchUp][next_digit(3)],
             partition_count: [1, 64][next_digit(2)],
             round_trip: Duration::from_millis([200, 2][next_digit(2)]),
-            bandwidth_mbits: [2, 20, 200][next_digit(3)],
+            bandwidth_mbps: [2, 20, 200][next_digit(3)],
             record_bytes: 1000,
             queue_delay_max: Duration::from_millis(50),
             neighbor: None,
@@ -95,9 +95,9 @@ impl Case {
             // Node 2 leads no partition of this transfer, so its disk may be full.
             (Transfer::Produce, true) if self.partition_count == 1 => Some(Neighbor::Overloaded),
             (Transfer::Produce, true) => Some(Neighbor::OutOfSync),
-            (Transfer::Consume, true) if self.bandwidth_mbits == 200 => Some(Neighbor::Stalled(400)),
+            (Transfer::Consume, true) if self.bandwidth_mbps == 200 => Some(Neighbor::Stalled(400)),
             // Fewer partitions share the same backlog, so a batch is larger, and takes seconds on the slowest link.
-            (Transfer::Consume, true) if self.bandwidth_mbits == 2 => Some(Neighbor::Stalled(80)),
+            (Transfer::Consume, true) if self.bandwidth_mbps == 2 => Some(Neighbor::Stalled(80)),
             (Transfer::Produce | Transfer::Consume, _) => Some(Neighbor::Quiet),
         };
         let has_diverged =
@@ -129,7 +129,7 @@ impl Case {
 
     /// Returns the bandwidth of the link in bytes per millisecond.
     pub(super) fn bytes_per_milli(&self) -> u64 {
-        self.bandwidth_mbits * 1000 / 8
+        self.bandwidth_mbps * 1000 / 8
     }
 
     /// Returns the bytes of a *round*, in which each partition transfers one full batch.
@@ -155,7 +155,7 @@ impl Case {
     /// Returns the time that this many bytes take on the link.
     pub(super) fn transmission_time(&self, bytes: u64) -> Duration {
         // 1 Mbit/s is one bit per microsecond.
-        Duration::from_micros(bytes * 8 / self.bandwidth_mbits)
+        Duration::from_micros(bytes * 8 / self.bandwidth_mbps)
     }
 }
 
@@ -164,7 +164,7 @@ impl fmt::Display for Case {
         let Case {
             transfer,
             partition_count,
-            bandwidth_mbits,
+            bandwidth_mbps,
             round_trip,
             record_bytes,
             queue_delay_max,
@@ -173,7 +173,7 @@ impl fmt::Display for Case {
         } = self;
         write!(
             f,
-            "{transfer:?}, {partition_count} partitions, {bandwidth_mbits} Mbit/s, round trip {round_trip:?}, queue {queue_delay_max:?}, records of {record_bytes} bytes"
+            "{transfer:?}, {partition_count} partitions, {bandwidth_mbps} Mbit/s, round trip {round_trip:?}, queue {queue_delay_max:?}, records of {record_bytes} bytes"
         )?;
         if *has_diverged {
             f.write_str(", after an unclean election")?;

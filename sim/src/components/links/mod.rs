@@ -118,7 +118,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
 /// Starts the cluster, and brings it into the state from which the transfer begins.
 async fn prepare_cluster(case: Case, seed: Seed) -> Cluster {
     let overloaded_node = (case.neighbor == Some(Neighbor::Overloaded)).then_some(OVERLOADED_NODE);
-    let wire = Wire::new(case.bandwidth_mbits, case.round_trip, case.queue_delay_max, seed);
+    let wire = Wire::new(case.bandwidth_mbps, case.round_trip, case.queue_delay_max, seed);
     let mut cluster = Cluster::start(wire, overloaded_node).await;
     let is_replicated = case.transfer == Transfer::CatchUp;
     cluster.create_transfer_topic(case.partition_count, is_replicated).await;

@@ -23,7 +23,7 @@ mod process;
 use rivven_cluster::rng::Seed;
 
 use self::marks::Mark;
-use self::process::Processes;
+use self::process::NodeSimulation;
 use super::MarkCounts;
 pub use super::Outcome;
 use crate::cluster::storage::suite::{RedbRig, survives_its_ends};
@@ -38,9 +38,9 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
         let violation = caught(|| survives_its_ends::<RedbRig>(seed)).err();
         return Outcome { trace: 0, marks: MarkCounts::default(), violation };
     }
-    let mut processes = Processes::new(Seed::new(seed).child("threads of a store", 0), verbose);
-    let violation = caught(|| processes.run()).flatten().err();
-    Outcome { trace: processes.trace(), marks: processes.marks.including(Mark::ALL), violation }
+    let mut simulation = NodeSimulation::new(Seed::new(seed).child("threads of a store", 0), verbose);
+    let violation = caught(|| simulation.run()).flatten().err();
+    Outcome { trace: simulation.trace(), marks: simulation.marks.including(Mark::ALL), violation }
 }
 
 #[cfg(test)]

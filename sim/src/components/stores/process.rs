@@ -25,7 +25,7 @@ use crate::kit::runtime::turns::Turns;
 const PROCESS_COUNT: u64 = 5;
 
 /// The disk of a node, and what it must hold.
-pub(super) struct Processes {
+pub(super) struct NodeSimulation {
     seed: Seed,
     rng: Stream,
     disk: SimFolder,
@@ -61,9 +61,9 @@ struct Process {
     pending_save: Option<PendingSave>,
 }
 
-impl Processes {
-    pub(super) fn new(seed: Seed, verbose: bool) -> Processes {
-        Processes {
+impl NodeSimulation {
+    pub(super) fn new(seed: Seed, verbose: bool) -> NodeSimulation {
+        NodeSimulation {
             seed,
             rng: seed.stream("processes", 0),
             disk: SimFolder::default(),
@@ -82,7 +82,7 @@ impl Processes {
     /// Runs all processes. Returns the broken rule, if any.
     pub(super) fn run(&mut self) -> Result<(), String> {
         for process_number in 0..PROCESS_COUNT {
-            let folder = self.attach_process(process_number);
+            let folder = self.prepare_process(process_number);
             self.run_process(process_number, &folder)?;
         }
         self.marks.add(Mark::MadeInAdvance, self.stats.started_job_count.load(Ordering::Relaxed));
@@ -92,7 +92,7 @@ impl Processes {
     }
 
     /// Draws the faults of the next process, and returns the directory through which it uses the disk.
-    fn attach_process(&mut self, process_number: u64) -> TurnFolder {
+    fn prepare_process(&mut self, process_number: u64) -> TurnFolder {
         self.disk.set_disk_faults(DiskFaults::default());
         let rng = &mut self.rng;
         let calls_max = 1 << rng.between(3, 12);
@@ -194,7 +194,7 @@ impl Processes {
 
     fn run_operations(&mut self, process: &mut Process) -> Result<(), ProcessError> {
         for _ in 0..self.rng.between(20, 120) {
-            self.finish_save(process)?;
+            self.poll_pending_save(process)?;
             match self.model.step() {
                 Step::Save(_) => self.start_save(process),
                 Step::Write(batch) => self.write(process, batch)?,
@@ -210,7 +210,7 @@ impl Processes {
         if let Some(pending_save) = &process.pending_save {
             process.folder.turns.wait_until(|| lock(&pending_save.outcome).is_some());
         }
-        self.finish_save(process)
+        self.poll_pending_save(process)
     }
 
     fn write(&mut self, process: &mut Process, batch: WriteBatch) -> Result<(), ProcessError> {
@@ -244,7 +244,7 @@ impl Processes {
     }
 
     /// If the save has finished, tells the node that its snapshot is saved. The next batch refers to that snapshot.
-    fn finish_save(&mut self, process: &mut Process) -> Result<(), ProcessError> {
+    fn poll_pending_save(&mut self, process: &mut Process) -> Result<(), ProcessError> {
         let Some(pending_save) = process.pending_save.take() else { return Ok(()) };
         let Some(SaveOutcome { result, saver }) = lock(&pending_save.outcome).take() else {
             process.pending_save = Some(pending_save);

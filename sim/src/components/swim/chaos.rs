@@ -23,7 +23,7 @@ use rivven_cluster::swim::{Event, Input, Lifecycle, State, Swim};
 use rivven_cluster::time::Instant;
 
 use super::theory::{agrees_on_membership, agrees_without_suspects};
-use super::world::{SEED_MEMBERS, Setting, VERBOSE, World, id_of, is_death, slot_of};
+use super::world::{SEED_MEMBER_COUNT, Setting, VERBOSE, World, id_of, is_death, slot_of};
 use super::{fleet, over_quic, solo};
 pub use crate::components::Outcome;
 use crate::kit::runtime::choice::below;
@@ -37,7 +37,7 @@ const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(150);
 /// Time between two checks of whether the members agree.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of members, including those that join.
-const MEMBERS_MAX: usize = 16;
+const SLOTS_MAX: usize = 16;
 
 /// Maximum number of faults that a tape decides.
 const TAPE_FAULTS_MAX: usize = 10;
@@ -52,14 +52,14 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
         4 => run_with_clone(seed, &mut trace),
         _ => run_with_faults(Seed::new(seed).stream("chaos", 0), seed, &mut trace),
     });
-    let mut second_world_trace = 0;
-    let violation = violation.or_else(|| catch_violation(|| run_second_world(seed, &mut second_world_trace)));
-    Outcome { trace: trace ^ second_world_trace, violation, ..Outcome::default() }
+    let mut extra_trace = 0;
+    let violation = violation.or_else(|| catch_violation(|| run_extra_scenario(seed, &mut extra_trace)));
+    Outcome { trace: trace ^ extra_trace, violation, ..Outcome::default() }
 }
 
 /// Runs the second world of a seed, if it has one, and returns its violation. The worlds of [`over_quic`] and [`solo`]
 /// panic instead of returning one.
-fn run_second_world(seed: u64, trace: &mut u64) -> Option<String> {
+fn run_extra_scenario(seed: u64, trace: &mut u64) -> Option<String> {
     match seed % 16 {
         0 => {
             *trace = over_quic::run_seed(seed);
@@ -135,19 +135,19 @@ fn start_world(member_count: u64, rng: &mut Stream, seed: u64) -> World {
     let mut world = World::new(setting);
     world.is_checked = true;
     world.corruption_ppm = if rng.chance(1, 4) { 20_000 } else { 0 };
-    world.event_filter = is_conflict;
+    world.event_filter = is_id_conflict;
     world
 }
 
 /// Ends the faults, and waits until the members agree.
 fn heal_and_check(mut world: World, trace: &mut u64) -> Option<String> {
     end_faults(&mut world);
-    let elapsed = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, all_agree);
+    let time_to_agree = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, all_agree);
     *trace = world.trace();
     if let Some(violation) = find_false_conflict_report(&world) {
         return Some(violation);
     }
-    elapsed.is_none().then(|| describe_disagreement(&world))
+    time_to_agree.is_none().then(|| describe_disagreement(&world))
 }
 
 /// Describes the first report of a duplicate ID, unless a corrupted datagram may have caused it.
@@ -168,7 +168,7 @@ fn run_with_clone(seed: u64, trace: &mut u64) -> Option<String> {
     let setting = Setting::new(to_usize(member_count), seed);
     let mut world = World::new(Setting { loss_ppm, ..setting });
     world.is_checked = true;
-    world.event_filter = is_conflict;
+    world.event_filter = is_id_conflict;
     world.run_for(Duration::from_millis(rng.between(2000, 4000)));
     let original = to_usize(rng.below(member_count));
     if rng.chance(1, 2) {
@@ -177,30 +177,30 @@ fn run_with_clone(seed: u64, trace: &mut u64) -> Option<String> {
     }
     world.crash(original);
     world.run_for(Duration::from_millis(rng.between(0, 20_000)));
-    let copy = world.start_clone(original);
+    let clone = world.start_clone(original);
     world.run_for(Duration::from_millis(rng.between(0, 20_000)));
     world.restart(original);
-    let reported_after =
+    let time_to_report =
         world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, |world| !world.reported_events.is_empty());
     world.run_for(Duration::from_secs(60));
     *trace = world.trace();
     let is_fenced = |slot| world.swim(slot).is_some_and(|swim| swim.lifecycle() == Lifecycle::Fenced);
-    let fenced = [original, copy].map(is_fenced);
+    let fenced = [original, clone].map(is_fenced);
     let [is_original_fenced, is_copy_fenced] = fenced;
-    if reported_after.is_none() || (is_original_fenced && is_copy_fenced) {
+    if time_to_report.is_none() || (is_original_fenced && is_copy_fenced) {
         return Some(format!(
-            "slots {original} and {copy} have one id; reported after {reported_after:?}, fenced: {fenced:?}"
+            "slots {original} and {clone} have one id; reported after {time_to_report:?}, fenced: {fenced:?}"
         ));
     }
     // The operator stops the fenced member, or the copy if none was fenced.
-    world.crash(if is_original_fenced { original } else { copy });
-    let elapsed = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, agrees_on_membership);
+    world.crash(if is_original_fenced { original } else { clone });
+    let time_to_agree = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, agrees_on_membership);
     *trace = world.trace();
-    elapsed.is_none().then(|| describe_disagreement(&world))
+    time_to_agree.is_none().then(|| describe_disagreement(&world))
 }
 
 /// Checks for a report that an ID is used twice.
-fn is_conflict(event: &Event) -> bool {
+fn is_id_conflict(event: &Event) -> bool {
     matches!(event, Event::IdConflict(_) | Event::Fenced)
 }
 
@@ -222,54 +222,54 @@ fn run_with_partition(seed: u64, trace: &mut u64) -> Option<String> {
     world.event_filter = is_death;
     world.run_for(Duration::from_millis(rng.between(4000, 34_000)));
     world.reunite();
-    let elapsed = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, agrees_without_suspects);
+    let time_to_agree = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, agrees_without_suspects);
     *trace = world.trace();
     if let Some(death) = world.reported_events.first() {
         return Some(format!("{:?} at {:?}", death.event, death.at));
     }
-    elapsed.is_none().then(|| describe_disagreement(&world))
+    time_to_agree.is_none().then(|| describe_disagreement(&world))
 }
 
 /// Applies one random fault or event. The first three members are the seeds, so they neither crash nor leave.
 fn inject_fault(world: &mut World, rng: &mut Stream) {
     let slot_count = world.slot_count();
-    let member = below(rng, slot_count);
-    let is_up = world.swim(member).is_some();
-    let is_seed = member < SEED_MEMBERS;
+    let slot = below(rng, slot_count);
+    let is_running = world.swim(slot).is_some();
+    let is_seed_member = slot < SEED_MEMBER_COUNT;
     match rng.below(12) {
-        0 if !is_seed => world.crash(member),
-        1 | 2 if !is_up => world.restart(member),
-        3 => world.pause(member, Duration::from_millis(rng.between(100, 20_000))),
+        0 if !is_seed_member => world.crash(slot),
+        1 | 2 if !is_running => world.restart(slot),
+        3 => world.pause(slot, Duration::from_millis(rng.between(100, 20_000))),
         // A partition cuts off about a third of the members.
         4 => {
-            for other in 0..slot_count {
+            for other_slot in 0..slot_count {
                 let side = if rng.chance(1, 3) { 1 } else { 0 };
-                world.set_side(other, side);
+                world.set_side(other_slot, side);
             }
         }
         5 | 6 => world.reunite(),
-        7 if slot_count < MEMBERS_MAX => {
+        7 if slot_count < SLOTS_MAX => {
             world.join();
         }
-        8 if is_up && !is_seed => world.send_input(member, Input::Leave),
-        9 if is_up => {
+        8 if is_running && !is_seed_member => world.send_input(slot, Input::Leave),
+        9 if is_running => {
             let mut metadata = vec![0; to_usize(rng.below(100))];
             rng.fill(&mut metadata);
-            world.send_input(member, Input::Describe(metadata));
+            world.send_input(slot, Input::Describe(metadata));
         }
         // The member swaps addresses with the member in the next slot.
         10 => {
-            let other = (member + 1) % slot_count;
-            if is_up && world.swim(other).is_some() {
-                world.swap(member, other);
+            let other_slot = (slot + 1) % slot_count;
+            if is_running && world.swim(other_slot).is_some() {
+                world.swap(slot, other_slot);
             }
         }
         // The member leaves, and returns with a clock that was set back.
-        11 if is_up && !is_seed => {
-            world.send_input(member, Input::Leave);
+        11 if is_running && !is_seed_member => {
+            world.send_input(slot, Input::Leave);
             world.run_for(Duration::from_secs(3));
-            world.crash(member);
-            world.restart_behind(member, u32::try_from(rng.below(3600)).expect("an hour"));
+            world.crash(slot);
+            world.restart_with_clock_lag(slot, u32::try_from(rng.below(3600)).expect("an hour"));
         }
         _ => {}
     }

@@ -12,13 +12,13 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim::{Event, Input, State};
 
 use super::theory::{agrees_on_membership, longest_suspicion_timeout, mass_failure_limit};
-use super::world::{SEED_MEMBERS, Setting, World, address_of, id_of, is_death};
+use super::world::{SEED_MEMBER_COUNT, Setting, World, address_of, id_of, is_death};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum time until groups merge: the names are resolved again within 35 s, and then the tables are compared.
 const MERGE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Maximum time until all members have all metadata after the last change.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(6);
+const METADATA_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Draws from `low..high`, which excludes `high`.
 fn between(rng: &mut Stream, low: usize, high: usize) -> usize {
@@ -35,8 +35,8 @@ pub fn start_partitioned(seed: u64, trace: &mut u64) -> Option<String> {
     let group_count = between(&mut rng, 2, 3);
     let group_size = between(&mut rng, 2, 6);
     let member_count = group_count * group_size;
-    let name: PeerName = "service:7946".parse().expect("a name");
-    let mut seeds = vec![name.clone()];
+    let dns_name: PeerName = "service:7946".parse().expect("a name");
+    let mut seeds = vec![dns_name.clone()];
     // Up to two further seeds are the addresses of hosts that do not exist.
     let dead_seed_count = [0, 0, 1, 2, 2][between(&mut rng, 0, 5)];
     let dead_seed_slots = [99, 98].into_iter().take(dead_seed_count);
@@ -47,7 +47,7 @@ pub fn start_partitioned(seed: u64, trace: &mut u64) -> Option<String> {
     let ipv6_address_count: u64 = if rng.below(2) == 0 { 0 } else { 10 };
     let undialable_addresses =
         (0..ipv6_address_count).map(|host| SocketAddr::from((Ipv6Addr::from_bits(host.into()), 7946)));
-    let addresses_of =
+    let dns_record_for =
         |slots: core::ops::Range<usize>| undialable_addresses.clone().chain(slots.map(address_of)).collect();
     let mut world = World::new(Setting { is_warm: false, seeds, ..Setting::new(member_count, seed) });
     world.is_checked = true;
@@ -57,16 +57,16 @@ pub fn start_partitioned(seed: u64, trace: &mut u64) -> Option<String> {
         world.set_side(slot, u8::try_from(group).expect("a few"));
         let listed_slots =
             if lists_only_own_group { group * group_size..(group + 1) * group_size } else { 0..member_count };
-        world.set_addresses(slot, &name, addresses_of(listed_slots));
+        world.set_addresses(slot, &dns_name, dns_record_for(listed_slots));
     }
     world.run_for(Duration::from_secs(rng.between(10, 60)));
     world.reunite();
     for slot in 0..member_count {
-        world.set_addresses(slot, &name, addresses_of(0..member_count));
+        world.set_addresses(slot, &dns_name, dns_record_for(0..member_count));
     }
-    let elapsed = world.run_until_done(CHECK_INTERVAL, MERGE_TIMEOUT, agrees_on_membership);
+    let time_to_merge = world.run_until_done(CHECK_INTERVAL, MERGE_TIMEOUT, agrees_on_membership);
     *trace = world.trace();
-    elapsed.is_none().then(|| {
+    time_to_merge.is_none().then(|| {
         format!("{group_count} groups of {group_size} behind one name did not merge within {MERGE_TIMEOUT:?}")
     })
 }
@@ -89,14 +89,14 @@ pub fn crash_majority(seed: u64, trace: &mut u64) -> Option<String> {
         world.crash(slot);
     }
     let timeout = mass_failure_limit(member_count);
-    let elapsed = world.run_until_done(CHECK_INTERVAL, timeout, |world| {
+    let time_to_detect = world.run_until_done(CHECK_INTERVAL, timeout, |world| {
         world.running().all(|(_, swim)| swim.size() <= survivor_count)
     });
     *trace = world.trace();
     if let Some(death) = world.deaths(..survivor_count).next() {
         return Some(format!("{death:?}, but that member runs"));
     }
-    elapsed.is_none().then(|| {
+    time_to_detect.is_none().then(|| {
         format!("{survivor_count} survivors of {member_count} still consider crashed members live after {timeout:?}")
     })
 }
@@ -115,18 +115,19 @@ pub fn isolate_member(seed: u64, trace: &mut u64) -> Option<String> {
     world.event_filter = |event| matches!(event, Event::Suspected(_) | Event::Dead(_));
     world.run_for(Duration::from_millis(rng.between(2000, 4000)));
     let suspicion_timeout_max = longest_suspicion_timeout(member_count);
-    let duration = suspicion_timeout_max * u32::try_from(rng.between(10, 90)).expect("a percentage") / 100;
+    let isolation_time =
+        suspicion_timeout_max * u32::try_from(rng.between(10, 90)).expect("a percentage") / 100;
     world.split(isolated_count);
-    world.run_for(duration);
-    let failed_probes: u64 =
+    world.run_for(isolation_time);
+    let failed_probe_count: u64 =
         (0..isolated_count).filter_map(|slot| world.swim(slot)).map(|swim| swim.stats().probes_failed).sum();
     let isolated_member = 0;
     let suspicion_count =
         world.reported_events.iter().filter(|report| report.member == isolated_member).count();
-    let is_short = duration < suspicion_timeout_max * 2 / 5;
-    if is_short && to_u64(suspicion_count) > failed_probes {
+    let is_short = isolation_time < suspicion_timeout_max * 2 / 5;
+    if is_short && to_u64(suspicion_count) > failed_probe_count {
         return Some(format!(
-            "{suspicion_count} suspects after {failed_probes} failed probes in {duration:?}"
+            "{suspicion_count} suspects after {failed_probe_count} failed probes in {isolation_time:?}"
         ));
     }
     world.reunite();
@@ -134,11 +135,11 @@ pub fn isolate_member(seed: u64, trace: &mut u64) -> Option<String> {
     *trace = world.trace();
     if let Some(death) = world.deaths(isolated_count..).next() {
         return Some(format!(
-            "{death:?} after {isolated_count} of {member_count} were cut off for {duration:?}"
+            "{death:?} after {isolated_count} of {member_count} were cut off for {isolation_time:?}"
         ));
     }
     if !agrees_on_membership(&world) {
-        return Some(format!("no agreement {suspicion_timeout_max:?} after a cut of {duration:?}"));
+        return Some(format!("no agreement {suspicion_timeout_max:?} after a cut of {isolation_time:?}"));
     }
     None
 }
@@ -155,17 +156,17 @@ pub fn update_metadata(seed: u64, trace: &mut u64) -> Option<String> {
     let mut world = World::new(Setting { latency, ..Setting::new(member_count, seed) });
     world.is_checked = true;
     let has_restarts = rng.chance(1, 2);
-    let mut last_reads = SortedMap::new();
+    let mut last_read_rounds = SortedMap::new();
     for round in 1..=12_u8 {
         for slot in 0..world.slot_count() {
             // Up to 64 bytes are gossiped inline. Longer metadata is fetched.
-            let length = [1, 64, 65, 200][between(&mut rng, 0, 4)];
-            let is_seed = slot < SEED_MEMBERS;
-            let may_restart = has_restarts && !is_seed && round % 4 == 1;
+            let metadata_bytes = [1, 64, 65, 200][between(&mut rng, 0, 4)];
+            let is_seed_member = slot < SEED_MEMBER_COUNT;
+            let may_restart = has_restarts && !is_seed_member && round % 4 == 1;
             if may_restart && rng.chance(1, 8) {
-                world.restart_with(slot, vec![round; length]);
+                world.restart_with_metadata(slot, vec![round; metadata_bytes]);
             } else {
-                world.send_input(slot, Input::Describe(vec![round; length]));
+                world.send_input(slot, Input::Describe(vec![round; metadata_bytes]));
             }
         }
         if round % 5 == 0 {
@@ -173,17 +174,19 @@ pub fn update_metadata(seed: u64, trace: &mut u64) -> Option<String> {
         }
         for _ in 0..rng.between(1, 12) {
             world.run_for(Duration::from_millis(100));
-            if let Some(violation) = find_older_value(&world, &mut last_reads) {
+            if let Some(violation) = find_metadata_regression(&world, &mut last_read_rounds) {
                 return Some(violation);
             }
         }
     }
-    let elapsed = world.run_until_done(CHECK_INTERVAL, FETCH_TIMEOUT, has_all_metadata);
+    let time_to_spread = world.run_until_done(CHECK_INTERVAL, METADATA_TIMEOUT, has_all_metadata);
     *trace = world.trace();
     if !has_restarts && let Some((slot, _)) = world.running().find(|(_, swim)| swim.stats().refutations > 0) {
         return Some(format!("member {slot} was accused because it changed its metadata"));
     }
-    elapsed.is_none().then(|| format!("metadata is outdated {FETCH_TIMEOUT:?} after the last change"))
+    time_to_spread
+        .is_none()
+        .then(|| format!("metadata is outdated {METADATA_TIMEOUT:?} after the last change"))
 }
 
 /// One process's view of the metadata of one member.
@@ -197,12 +200,15 @@ struct MetadataView {
 /// Describes the first member that reads older metadata than it has read before.
 ///
 /// The first byte of the metadata is the round of its change. Empty metadata has the round `None`, which is the oldest.
-fn find_older_value(world: &World, last_reads: &mut SortedMap<MetadataView, Option<u8>>) -> Option<String> {
+fn find_metadata_regression(
+    world: &World,
+    last_read_rounds: &mut SortedMap<MetadataView, Option<u8>>,
+) -> Option<String> {
     for (reader, swim) in world.running() {
         for owner in 0..world.slot_count() {
             let round = swim.metadata(id_of(owner)).first().copied();
             let view = MetadataView { reader, reader_boot: swim.record().boot, owner };
-            let previous_round = last_reads.insert(view, round).flatten();
+            let previous_round = last_read_rounds.insert(view, round).flatten();
             // An answer of a restarted owner can overtake the last records of its previous process.
             let has_restarted = world.swim(owner).is_some_and(|owner| owner.record().boot > 1);
             let may_be_older = has_restarted && round.is_some();

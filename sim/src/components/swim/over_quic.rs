@@ -15,7 +15,7 @@ use rivven_cluster::{SwimConfig, SwimNode};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::world::identities::{authority, credentials, node_id};
-use crate::components::wire::{EVERY_SOCKET, Wire, run_paused};
+use crate::components::wire::{ALL_SOCKETS_NAME, Wire, run_paused};
 use crate::kit::runtime::choice::pick;
 
 /// Time in which the members must agree: the longest suspicion, and some periods.
@@ -29,7 +29,7 @@ const FIRST_MEMBER: u8 = 1;
 const TRUSTED_AUTHORITY: usize = 0;
 /// The number of an authority that they do not trust.
 const OTHER_AUTHORITY: usize = 1;
-const BANDWIDTH_MBITS: u64 = 100;
+const BANDWIDTH_MBPS: u64 = 100;
 
 struct World {
     /// The simulated network.
@@ -56,7 +56,7 @@ pub(super) fn run_seed(seed: u64) -> u64 {
         let round_trip = Duration::ZERO;
         let queue_delay_max = Duration::ZERO;
         let mut world = World {
-            wire: Wire::new(BANDWIDTH_MBITS, round_trip, queue_delay_max, seed),
+            wire: Wire::new(BANDWIDTH_MBPS, round_trip, queue_delay_max, seed),
             is_ipv6: rng.chance(1, 2),
             is_one_host: rng.chance(1, 2),
             rng,
@@ -77,7 +77,7 @@ pub(super) fn run_seed(seed: u64) -> u64 {
 }
 
 impl World {
-    fn config(&mut self, member_number: u8, is_ipv6: bool) -> SwimConfig {
+    fn draw_config(&mut self, member_number: u8, is_ipv6: bool) -> SwimConfig {
         let ip: IpAddr = match (self.is_one_host, is_ipv6) {
             (true, false) => Ipv4Addr::LOCALHOST.into(),
             (true, true) => Ipv6Addr::LOCALHOST.into(),
@@ -86,16 +86,16 @@ impl World {
         };
         let address = SocketAddr::new(ip, 7000 + u16::from(member_number));
         // A member that binds the wildcard address asks the operating system about each address that is not a loopback one.
-        let has_wildcard = self.is_one_host && is_ipv6 == self.is_ipv6 && self.rng.chance(1, 2);
-        let mut seeds = vec![EVERY_SOCKET.to_owned()];
-        if has_wildcard && !is_ipv6 {
+        let binds_wildcard = self.is_one_host && is_ipv6 == self.is_ipv6 && self.rng.chance(1, 2);
+        let mut seed_names = vec![ALL_SOCKETS_NAME.to_owned()];
+        if binds_wildcard && !is_ipv6 {
             // A member with a wildcard also finds itself at this address.
-            seeds.push(format!("127.0.0.2:{}", address.port()));
+            seed_names.push(format!("127.0.0.2:{}", address.port()));
         }
         SwimConfig {
-            bind_addr: if has_wildcard { wildcard(address) } else { address },
+            bind_addr: if binds_wildcard { with_wildcard_ip(address) } else { address },
             advertise_addr: Some(address),
-            known_peers: seeds.iter().map(|name| name.parse().expect("a valid name")).collect(),
+            known_peers: seed_names.iter().map(|name| name.parse().expect("a valid name")).collect(),
             cluster: "simulated".to_owned(),
             credentials: Some(credentials(Caller::Node(node_id(member_number.into())), TRUSTED_AUTHORITY)),
             ..SwimConfig::default()
@@ -114,7 +114,7 @@ impl World {
         let roll = self.rng.below(4);
         match running_member {
             None => {
-                let config = self.config(member_number, self.is_ipv6);
+                let config = self.draw_config(member_number, self.is_ipv6);
                 let node = self.start(config).expect("a member starts");
                 self.members.insert(member_number, Member { node, metadata: Vec::new() });
             }
@@ -168,9 +168,9 @@ impl World {
 
     /// Starts a second process with the certificate of the first member. One of the two must report the conflict.
     async fn check_cloned_member(&mut self) {
-        let credentials = self.config(FIRST_MEMBER, self.is_ipv6).credentials;
+        let credentials = self.draw_config(FIRST_MEMBER, self.is_ipv6).credentials;
         let unused_number = MISCONFIGURED_MEMBER + 1;
-        let config = SwimConfig { credentials, ..self.config(unused_number, self.is_ipv6) };
+        let config = SwimConfig { credentials, ..self.draw_config(unused_number, self.is_ipv6) };
         let clone = self.start(config).expect("a clone starts");
         let (clone_events, original_events) =
             tokio::join!(collect_events(&clone), collect_events(&self.members[&FIRST_MEMBER].node));
@@ -181,8 +181,8 @@ impl World {
 
     /// Starts a member with one mistake in its configuration, and checks that the mistake is reported.
     async fn check_misconfigured_member(&mut self) {
-        let mut config = self.config(MISCONFIGURED_MEMBER, self.is_ipv6);
-        let other_family_config = self.config(MISCONFIGURED_MEMBER, !self.is_ipv6);
+        let mut config = self.draw_config(MISCONFIGURED_MEMBER, self.is_ipv6);
+        let other_family_config = self.draw_config(MISCONFIGURED_MEMBER, !self.is_ipv6);
         let caller = Caller::Node(node_id(MISCONFIGURED_MEMBER.into()));
         let mut expected_failure = None;
         // A member does not start with the mistakes 0 to 3. With the others, it starts and cannot dial its peers.
@@ -191,7 +191,7 @@ impl World {
             // The ID or the name of the cluster contradicts the certificate.
             0 => config.node_id = 1,
             1 => config.cluster = "other".to_owned(),
-            2 => config.advertise_addr = Some(wildcard(config.bind_addr)),
+            2 => config.advertise_addr = Some(with_wildcard_ip(config.bind_addr)),
             3 => config.bind_addr = other_family_config.bind_addr,
             // The certificate is from another authority.
             4 => {
@@ -240,7 +240,7 @@ async fn collect_events(member: &SwimNode) -> Vec<Event> {
     core::iter::from_fn(|| events.try_recv().ok()).collect()
 }
 
-fn wildcard(address: SocketAddr) -> SocketAddr {
+fn with_wildcard_ip(address: SocketAddr) -> SocketAddr {
     let unspecified_ip =
         if address.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
     SocketAddr::new(unspecified_ip, address.port())

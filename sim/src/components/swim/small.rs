@@ -27,7 +27,7 @@ use crate::kit::search::explore::{Fingerprint, SmallWorld};
 /// Number of members.
 const MEMBER_COUNT: usize = 3;
 /// Maximum number of messages in flight. Further ones are lost.
-const WIRE_MAX: usize = 4;
+const IN_FLIGHT_MAX: usize = 4;
 /// Base of the wall clock in seconds. Each start of a member is 10 seconds later.
 const WALL_START_SECONDS: u32 = 1_800_000_000;
 /// Timeouts that are short, so that a suspicion ends after a few timers.
@@ -89,50 +89,50 @@ pub enum Event {
 
 /// A message in flight. `from` and `to` are the slots of members.
 #[derive(Clone, Debug)]
-struct Packet {
+struct Message {
     from: usize,
     to: usize,
-    body: PacketBody,
+    body: MessageBody,
 }
 
 #[derive(Clone, Debug)]
-enum PacketBody {
+enum MessageBody {
     Datagram(Vec<u8>),
     Question(CallId, Question),
     Answer(CallId, Answer),
 }
 
-impl Hash for Packet {
+impl Hash for Message {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.from, self.to).hash(state);
         match &self.body {
-            PacketBody::Datagram(bytes) => (0, bytes).hash(state),
-            PacketBody::Question(call, question) => (1, call, format!("{question:?}")).hash(state),
-            PacketBody::Answer(call, answer) => (2, call, format!("{answer:?}")).hash(state),
+            MessageBody::Datagram(bytes) => (0, bytes).hash(state),
+            MessageBody::Question(call, question) => (1, call, format!("{question:?}")).hash(state),
+            MessageBody::Answer(call, answer) => (2, call, format!("{answer:?}")).hash(state),
         }
     }
 }
 
 /// Slot of a member, and the state that its checks need.
 #[derive(Clone)]
-struct Slot {
+struct Host {
     /// The member; `None` after a crash.
     swim: Option<Swim>,
     /// The member's own clock.
     now: Instant,
     /// Number of processes that have started in this slot.
-    boot: u32,
+    boot_number: u32,
     /// Highest epoch that the member ever created.
     highest_epoch: Epoch,
     /// Epoch in which the member last left, if it ever did.
     left_epoch: Option<Epoch>,
 }
 
-impl Hash for Slot {
+impl Hash for Host {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.boot, self.now, self.highest_epoch, self.left_epoch).hash(state);
+        (self.boot_number, self.now, self.highest_epoch, self.left_epoch).hash(state);
         let Some(swim) = &self.swim else { return };
-        let ranked_table = claims_of(swim).map(|claim| claim.map(|(epoch, state)| (epoch, rank(state))));
+        let ranked_table = table_of(swim).map(|claim| claim.map(|(epoch, state)| (epoch, precedence(state))));
         (ranked_table, swim.suspicions(), swim.health(), swim.backlog(), swim.deadline()).hash(state);
     }
 }
@@ -140,86 +140,86 @@ impl Hash for Slot {
 /// The three members, the messages in flight and the events that may still happen.
 #[derive(Clone)]
 pub struct Small {
-    slots: Vec<Shared<Slot>>,
+    hosts: Vec<Shared<Host>>,
     /// Messages in flight.
-    wire: Vec<Shared<Packet>>,
-    remaining: Budget,
+    in_flight: Vec<Shared<Message>>,
+    remaining_budget: Budget,
 }
 
 impl Small {
     /// Creates three members that know each other.
     #[must_use]
     pub fn new(budget: Budget) -> Small {
-        let new_slot = |member| {
-            let swim = start_member(member, 1, Instant::ORIGIN);
+        let new_host = |slot| {
+            let swim = start_member(slot, 1, Instant::ORIGIN);
             let highest_epoch = swim.record().epoch;
-            Slot { swim: Some(swim), now: Instant::ORIGIN, boot: 1, highest_epoch, left_epoch: None }
+            Host { swim: Some(swim), now: Instant::ORIGIN, boot_number: 1, highest_epoch, left_epoch: None }
         };
-        let mut slots: Vec<Slot> = (0..MEMBER_COUNT).map(new_slot).collect();
+        let mut hosts: Vec<Host> = (0..MEMBER_COUNT).map(new_host).collect();
         let records: Vec<_> =
-            slots.iter().filter_map(|slot| slot.swim.as_ref()).map(|swim| *swim.record()).collect();
-        for (member, slot) in slots.iter_mut().enumerate() {
-            let Some(swim) = &mut slot.swim else { continue };
-            for peer_record in records.iter().filter(|record| record.id != id_of(member)) {
+            hosts.iter().filter_map(|host| host.swim.as_ref()).map(|swim| *swim.record()).collect();
+        for (slot, host) in hosts.iter_mut().enumerate() {
+            let Some(swim) = &mut host.swim else { continue };
+            for peer_record in records.iter().filter(|record| record.id != id_of(slot)) {
                 swim.introduce(peer_record);
             }
         }
         let timer_budget = budget.timers;
         let mut small = Small {
-            slots: slots.into_iter().map(Shared::new).collect(),
-            wire: Vec::new(),
-            remaining: budget,
+            hosts: hosts.into_iter().map(Shared::new).collect(),
+            in_flight: Vec::new(),
+            remaining_budget: budget,
         };
         // The timers whose messages are lost do not count against the budget.
-        small.remaining.timers = budget.lost;
+        small.remaining_budget.timers = budget.lost;
         for _ in 0..budget.lost {
             let first_member = 0;
             small.happen(&Event::Timer(first_member));
-            small.wire.clear();
+            small.in_flight.clear();
         }
-        small.remaining.timers = timer_budget;
+        small.remaining_budget.timers = timer_budget;
         small
     }
 
     /// Passes an input or a timeout to a member, sends its outputs, and checks how its table changed.
-    fn step(&mut self, member: usize, apply_input: impl FnOnce(&mut Swim, Instant)) {
-        let slot = &mut *self.slots[member];
-        let Some(swim) = &mut slot.swim else { return };
-        let table_before = claims_of(swim);
-        apply_input(swim, slot.now);
+    fn step(&mut self, slot: usize, apply_input: impl FnOnce(&mut Swim, Instant)) {
+        let host = &mut *self.hosts[slot];
+        let Some(swim) = &mut host.swim else { return };
+        let table_before = table_of(swim);
+        apply_input(swim, host.now);
         swim.assert_invariants();
         while let Some(output) = swim.poll() {
             let (to, body) = match output {
-                Output::Datagram { to, bytes } => (slot_at(to.address), PacketBody::Datagram(bytes)),
+                Output::Datagram { to, bytes } => (slot_at(to.address), MessageBody::Datagram(bytes)),
                 Output::Ask { call, to, question } => {
-                    (slot_at(to.address), PacketBody::Question(call, question))
+                    (slot_at(to.address), MessageBody::Question(call, question))
                 }
                 Output::Answer { call, answer } => {
                     let (requester, call) = split_call_id(call);
-                    (requester, PacketBody::Answer(call, answer))
+                    (requester, MessageBody::Answer(call, answer))
                 }
                 Output::Resolve(_) | Output::Event(_) => continue,
             };
-            self.wire.push(Shared::new(Packet { from: member, to, body }));
+            self.in_flight.push(Shared::new(Message { from: slot, to, body }));
         }
         // Sorted, so that the lost messages do not depend on the order in which they were sent.
-        self.wire.sort_by_key(Shared::fingerprint);
-        self.wire.truncate(WIRE_MAX);
-        slot.highest_epoch = slot.highest_epoch.max(swim.record().epoch);
-        let table_after = claims_of(swim);
-        self.check_transitions(member, &table_before, &table_after);
+        self.in_flight.sort_by_key(Shared::fingerprint);
+        self.in_flight.truncate(IN_FLIGHT_MAX);
+        host.highest_epoch = host.highest_epoch.max(swim.record().epoch);
+        let table_after = table_of(swim);
+        self.check_transitions(slot, &table_before, &table_after);
     }
 
-    fn deliver(&mut self, packet: &Packet) {
-        let Packet { from, to, body } = packet.clone();
+    fn deliver(&mut self, message: &Message) {
+        let Message { from, to, body } = message.clone();
         let from_id = id_of(from);
         let via = address_of(from);
         let input = match body {
-            PacketBody::Datagram(bytes) => Input::Datagram { from: from_id, via, bytes },
-            PacketBody::Question(call, question) => {
+            MessageBody::Datagram(bytes) => Input::Datagram { from: from_id, via, bytes },
+            MessageBody::Question(call, question) => {
                 Input::Asked { call: combine_call_id(from, call), from: from_id, question }
             }
-            PacketBody::Answer(call, answer) => Input::Answered { call, from: from_id, answer },
+            MessageBody::Answer(call, answer) => Input::Answered { call, from: from_id, answer },
         };
         self.step(to, |swim, now| swim.handle(now, input));
     }
@@ -227,34 +227,34 @@ impl Small {
     /// Checks a change of a member's table. A claim is only replaced by a newer one: a later epoch, or a stronger
     /// state in the same epoch (SWIM §4.2). No member is known with an epoch that it never created, or as left
     /// although it did not leave, or as dead without having been a suspect.
-    fn check_transitions(&self, member: usize, table_before: &Table, table_after: &Table) {
+    fn check_transitions(&self, slot: usize, table_before: &Table, table_after: &Table) {
         for (subject, (old_claim, new_claim)) in table_before.iter().zip(table_after).enumerate() {
             let Some(old_claim) = old_claim else { continue };
             let Some(new_claim) = new_claim else { continue };
             assert!(
                 new_claim >= old_claim,
-                "member {member} held {subject} as {old_claim:?}, and holds it as {new_claim:?}"
+                "member {slot} held {subject} as {old_claim:?}, and holds it as {new_claim:?}"
             );
             let (old_epoch, old_state) = *old_claim;
             let (new_epoch, new_state) = *new_claim;
             let skips_suspicion = new_state == State::Dead && old_state == State::Alive;
-            assert!(!skips_suspicion, "member {member} holds {subject} dead, and never suspected it");
+            assert!(!skips_suspicion, "member {slot} holds {subject} dead, and never suspected it");
             let has_returned = old_state == State::Left && new_state != State::Left;
             assert!(
                 !has_returned || new_epoch.generation() > old_epoch.generation(),
-                "member {member}: {subject} has come back in the start that it had left in"
+                "member {slot}: {subject} has come back in the start that it had left in"
             );
         }
         for (subject, claim) in table_after.iter().enumerate() {
             let Some((epoch, state)) = *claim else { continue };
-            let slot = &self.slots[subject];
+            let host = &self.hosts[subject];
             assert!(
-                epoch <= slot.highest_epoch,
-                "member {member} holds {subject} at an epoch that it never had"
+                epoch <= host.highest_epoch,
+                "member {slot} holds {subject} at an epoch that it never had"
             );
             let has_left =
-                slot.left_epoch.is_some_and(|left_epoch| epoch.generation() <= left_epoch.generation());
-            assert!(state != State::Left || has_left, "member {member} holds {subject} gone");
+                host.left_epoch.is_some_and(|left_epoch| epoch.generation() <= left_epoch.generation());
+            assert!(state != State::Left || has_left, "member {slot} holds {subject} gone");
         }
     }
 }
@@ -264,29 +264,29 @@ impl SmallWorld for Small {
 
     fn events(&self) -> Vec<Event> {
         let mut events = Vec::new();
-        for (member, slot) in self.slots.iter().enumerate() {
-            match &slot.swim {
-                None => events.push(Event::Restart(member)),
+        for (slot, host) in self.hosts.iter().enumerate() {
+            match &host.swim {
+                None => events.push(Event::Restart(slot)),
                 Some(swim) => {
-                    if self.remaining.crashes > 0 {
-                        events.push(Event::Crash(member));
+                    if self.remaining_budget.crashes > 0 {
+                        events.push(Event::Crash(slot));
                     }
-                    if self.remaining.leaves > 0 && swim.lifecycle() != Lifecycle::Gone {
-                        events.push(Event::Leave(member));
+                    if self.remaining_budget.leaves > 0 && swim.lifecycle() != Lifecycle::Gone {
+                        events.push(Event::Leave(slot));
                     }
-                    if self.remaining.words > 0 {
-                        events.push(Event::Describe(member));
+                    if self.remaining_budget.words > 0 {
+                        events.push(Event::Describe(slot));
                     }
-                    if self.remaining.timers > 0 && swim.deadline().is_some() {
-                        events.push(Event::Timer(member));
+                    if self.remaining_budget.timers > 0 && swim.deadline().is_some() {
+                        events.push(Event::Timer(slot));
                     }
                 }
             }
         }
-        for packet_hash in self.wire.iter().map(Shared::fingerprint) {
-            events.push(Event::Deliver(packet_hash));
-            if self.remaining.repeats > 0 {
-                events.push(Event::Repeat(packet_hash));
+        for message_hash in self.in_flight.iter().map(Shared::fingerprint) {
+            events.push(Event::Deliver(message_hash));
+            if self.remaining_budget.repeats > 0 {
+                events.push(Event::Repeat(message_hash));
             }
         }
         events
@@ -294,77 +294,78 @@ impl SmallWorld for Small {
 
     fn happen(&mut self, event: &Event) {
         match *event {
-            Event::Timer(member) => {
-                self.remaining.timers -= 1;
-                let slot = &mut *self.slots[member];
-                let due = slot.swim.as_ref().and_then(Machine::deadline);
-                slot.now = slot.now.max(due.expect("a timer is set"));
-                self.step(member, |swim, now| swim.handle_timeout(now));
+            Event::Timer(slot) => {
+                self.remaining_budget.timers -= 1;
+                let host = &mut *self.hosts[slot];
+                let due = host.swim.as_ref().and_then(Machine::deadline);
+                host.now = host.now.max(due.expect("a timer is set"));
+                self.step(slot, |swim, now| swim.handle_timeout(now));
             }
-            Event::Deliver(packet_hash) | Event::Repeat(packet_hash) => {
-                let position = self.wire.iter().position(|packet| packet.fingerprint() == packet_hash);
-                let packet = self.wire.remove(position.expect("it is on its way"));
+            Event::Deliver(message_hash) | Event::Repeat(message_hash) => {
+                let position =
+                    self.in_flight.iter().position(|message| message.fingerprint() == message_hash);
+                let message = self.in_flight.remove(position.expect("it is on its way"));
                 if matches!(event, Event::Repeat(_)) {
-                    self.remaining.repeats -= 1;
-                    self.wire.push(packet.clone());
+                    self.remaining_budget.repeats -= 1;
+                    self.in_flight.push(message.clone());
                 }
-                self.deliver(&packet);
+                self.deliver(&message);
             }
-            Event::Crash(member) => {
-                self.remaining.crashes -= 1;
-                self.slots[member].swim = None;
+            Event::Crash(slot) => {
+                self.remaining_budget.crashes -= 1;
+                self.hosts[slot].swim = None;
             }
-            Event::Restart(member) => {
-                let slot = &mut *self.slots[member];
-                slot.boot += 1;
-                let mut swim = start_member(member, slot.boot, slot.now);
+            Event::Restart(slot) => {
+                let host = &mut *self.hosts[slot];
+                host.boot_number += 1;
+                let mut swim = start_member(slot, host.boot_number, host.now);
                 // The restarted member knows only the IDs and the addresses of the others.
-                for other in (0..MEMBER_COUNT).filter(|other| *other != member) {
-                    swim.handle(slot.now, Input::Met { id: id_of(other), address: address_of(other) });
+                for other in (0..MEMBER_COUNT).filter(|other| *other != slot) {
+                    swim.handle(host.now, Input::Met { id: id_of(other), address: address_of(other) });
                 }
-                slot.highest_epoch = slot.highest_epoch.max(swim.record().epoch);
-                slot.swim = Some(swim);
+                host.highest_epoch = host.highest_epoch.max(swim.record().epoch);
+                host.swim = Some(swim);
                 // This step has no input. It only sends the first outputs.
-                self.step(member, |_, _| ());
+                self.step(slot, |_, _| ());
             }
-            Event::Describe(member) => {
-                self.remaining.words -= 1;
+            Event::Describe(slot) => {
+                self.remaining_budget.words -= 1;
                 // The remaining budget differs after each change, so the metadata is always new.
-                let metadata = vec![self.remaining.words];
-                self.step(member, |swim, now| swim.handle(now, Input::Describe(metadata)));
+                let metadata = vec![self.remaining_budget.words];
+                self.step(slot, |swim, now| swim.handle(now, Input::Describe(metadata)));
             }
-            Event::Leave(member) => {
-                self.remaining.leaves -= 1;
-                let slot = &mut *self.slots[member];
-                slot.left_epoch = slot.swim.as_ref().map(|swim| swim.record().epoch);
-                self.step(member, |swim, now| swim.handle(now, Input::Leave));
+            Event::Leave(slot) => {
+                self.remaining_budget.leaves -= 1;
+                let host = &mut *self.hosts[slot];
+                host.left_epoch = host.swim.as_ref().map(|swim| swim.record().epoch);
+                self.step(slot, |swim, now| swim.handle(now, Input::Leave));
             }
         }
     }
 
     fn fingerprint(&self) -> u64 {
-        let mut state = Fingerprint::default();
-        self.remaining.hash(&mut state);
-        for slot in &self.slots {
-            slot.hash(&mut state);
+        let mut hasher = Fingerprint::default();
+        self.remaining_budget.hash(&mut hasher);
+        for host in &self.hosts {
+            host.hash(&mut hasher);
         }
         // The order of the messages in flight does not matter.
-        let mut packet_hashes: Vec<u64> = self.wire.iter().map(Shared::fingerprint).collect();
-        packet_hashes.sort_unstable();
-        packet_hashes.hash(&mut state);
-        state.finish()
+        let mut message_hashes: Vec<u64> = self.in_flight.iter().map(Shared::fingerprint).collect();
+        message_hashes.sort_unstable();
+        message_hashes.hash(&mut hasher);
+        hasher.finish()
     }
 }
 
 /// The epoch and the state that one member holds about each member, by slot; `None` for a member that it does not know.
 type Table = [Option<(Epoch, State)>; MEMBER_COUNT];
 
-fn claims_of(swim: &Swim) -> Table {
+fn table_of(swim: &Swim) -> Table {
     core::array::from_fn(|other| swim.member(id_of(other)).map(|member| (member.record.epoch, member.state)))
 }
 
 /// Returns the precedence of a state within one epoch, as a number that can be hashed.
-fn rank(state: State) -> u8 {
+fn precedence(state: State) -> u8 {
     match state {
         State::Alive => 0,
         State::Suspect => 1,
@@ -373,18 +374,18 @@ fn rank(state: State) -> u8 {
     }
 }
 
-fn start_member(member: usize, boot: u32, now: Instant) -> Swim {
+fn start_member(slot: usize, boot_number: u32, now: Instant) -> Swim {
     let cluster = "small".parse().expect("a name");
-    let mut config = Config::new(id_of(member), cluster, address_of(member), boot);
+    let mut config = Config::new(id_of(slot), cluster, address_of(slot), boot_number);
     config.timing = TIMING;
-    let process_number = id_of(member).value() << 16 | u64::from(boot);
+    let process_number = id_of(slot).value() << 16 | u64::from(boot_number);
     let seed = Seed::new(0).child("member", process_number);
-    let start = Start { wall: WallSeconds(WALL_START_SECONDS + 10 * boot), remembered: None, seed };
+    let start = Start { wall: WallSeconds(WALL_START_SECONDS + 10 * boot_number), remembered: None, seed };
     Swim::start(config, start, now).expect("a sound configuration")
 }
 
 fn slot_at(address: SocketAddr) -> usize {
-    (0..MEMBER_COUNT).find(|member| address_of(*member) == address).expect("the address of a member")
+    (0..MEMBER_COUNT).find(|slot| address_of(*slot) == address).expect("the address of a member")
 }
 
 /// Returns the ID of a request at its receiver, whose lowest byte is the ID of the requester.

@@ -19,7 +19,7 @@ use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim::{Caution, Input, State, Stats};
 
-use super::world::{SEED_MEMBERS, Setting, World, id_of, is_death};
+use super::world::{SEED_MEMBER_COUNT, Setting, World, id_of, is_death};
 
 /// One measured quantity, with the bound that it must meet for the measurement to pass.
 #[derive(Clone, Debug)]
@@ -36,7 +36,7 @@ pub struct Gate {
 
 impl Gate {
     /// Requires the measured value to be within a relative tolerance of the expected value.
-    fn near(name: &str, expected: f64, tolerance: f64, measured: f64) -> Gate {
+    fn close_to(name: &str, expected: f64, tolerance: f64, measured: f64) -> Gate {
         Gate {
             name: name.to_owned(),
             expected: format!("{expected:.3} ± {:.0} %", tolerance * 100.0),
@@ -46,18 +46,18 @@ impl Gate {
     }
 
     /// Requires a measured value that does not exceed a limit.
-    fn below(name: &str, limit_value: f64, unit: &str, measured: Option<f64>) -> Gate {
+    fn at_most(name: &str, limit: f64, unit: &str, measured: Option<f64>) -> Gate {
         Gate {
             name: name.to_owned(),
-            expected: format!("at most {limit_value} {unit}"),
+            expected: format!("at most {limit} {unit}"),
             measured: measured.map_or_else(|| "never".to_owned(), |value| format!("{value:.3} {unit}")),
-            holds: measured.is_some_and(|value| value <= limit_value),
+            holds: measured.is_some_and(|value| value <= limit),
         }
     }
 
     /// Requires something to have happened within a number of seconds.
-    fn within(name: &str, seconds: f64, elapsed: Option<Duration>) -> Gate {
-        Gate::below(name, seconds, "s", elapsed.map(|elapsed| elapsed.as_secs_f64()))
+    fn within_seconds(name: &str, seconds: f64, elapsed: Option<Duration>) -> Gate {
+        Gate::at_most(name, seconds, "s", elapsed.map(|elapsed| elapsed.as_secs_f64()))
     }
 }
 
@@ -67,12 +67,12 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const LARGE_CLUSTER_MEMBERS: usize = 5000;
 
 #[expect(clippy::as_conversions, clippy::cast_precision_loss, reason = "counts below 2^52")]
-fn float(n: u64) -> f64 {
+fn to_f64(n: u64) -> f64 {
     n as f64
 }
 
 fn mean(values: &[f64]) -> f64 {
-    values.iter().sum::<f64>() / float(to_u64(values.len()))
+    values.iter().sum::<f64>() / to_f64(to_u64(values.len()))
 }
 
 /// Returns the sum of a counter over the running members.
@@ -84,10 +84,10 @@ fn sum_over_members(world: &World, counter: fn(&Stats) -> u64) -> u64 {
 fn quantile(values: &[f64], share: f64) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
-    let count_below = (0..sorted.len())
-        .filter(|position| float(to_u64(*position)) < share * float(to_u64(sorted.len())))
+    let rank = (0..sorted.len())
+        .filter(|position| to_f64(to_u64(*position)) < share * to_f64(to_u64(sorted.len())))
         .count();
-    sorted.get(count_below.saturating_sub(1)).copied().unwrap_or_default()
+    sorted.get(rank.saturating_sub(1)).copied().unwrap_or_default()
 }
 
 /// Measures the messages per member and period in a quiet cluster.
@@ -97,11 +97,11 @@ pub fn quiet_load(member_count: usize, seed: u64) -> Gate {
     world.run_for(Duration::from_secs(3));
     let datagrams_before = world.datagrams;
     // A protocol period lasts one second.
-    let periods = 20_u32;
-    world.run_for(Duration::from_secs(u64::from(periods)));
+    let period_count = 20_u32;
+    world.run_for(Duration::from_secs(u64::from(period_count)));
     let sent_per_member_and_period =
-        float(world.datagrams - datagrams_before) / float(to_u64(member_count) * u64::from(periods));
-    Gate::near("messages a member and period", 2.0, 0.025, sent_per_member_and_period)
+        to_f64(world.datagrams - datagrams_before) / to_f64(to_u64(member_count) * u64::from(period_count));
+    Gate::close_to("messages a member and period", 2.0, 0.025, sent_per_member_and_period)
 }
 
 /// Checks that every running member considers exactly the running members alive.
@@ -166,15 +166,15 @@ pub fn detection(member_count: usize, crash_count: usize, seed: u64) -> Vec<Gate
             detection_rounds.push(wait.floor() + 1.0);
         }
     }
-    let other_member_count = float(to_u64(member_count - 1));
+    let other_member_count = to_f64(to_u64(member_count - 1));
     // The sum over k of `(1 - k/(n-1))^(n-1)`, as the module's documentation derives it.
     let expected_rounds: f64 = (0..member_count)
-        .map(|k| (1.0 - float(to_u64(k)) / other_member_count).max(0.0).powf(other_member_count))
+        .map(|k| (1.0 - to_f64(to_u64(k)) / other_member_count).max(0.0).powf(other_member_count))
         .sum();
     // The bounds of 5 % are meant for 1500 samples. With fewer samples they are three standard errors: the standard
     // deviation of the rounds is 0.6 of their mean, and that of the waits, which are about exponential, is their
     // mean.
-    let three_standard_errors = 3.0 / float(to_u64(detection_rounds.len())).sqrt();
+    let three_standard_errors = 3.0 / to_f64(to_u64(detection_rounds.len())).sqrt();
     let (rounds_tolerance, waits_tolerance) = if member_count > LARGE_CLUSTER_MEMBERS {
         (0.15, 0.15)
     } else if detection_rounds.len() >= 1500 {
@@ -183,8 +183,8 @@ pub fn detection(member_count: usize, crash_count: usize, seed: u64) -> Vec<Gate
         (0.6 * three_standard_errors, three_standard_errors)
     };
     let mut gates = vec![
-        Gate::near("first detection, rounds", expected_rounds, rounds_tolerance, mean(&detection_rounds)),
-        Gate::near(
+        Gate::close_to("first detection, rounds", expected_rounds, rounds_tolerance, mean(&detection_rounds)),
+        Gate::close_to(
             "first probe of a crashed member, periods",
             other_member_count / (other_member_count + 1.0),
             waits_tolerance,
@@ -207,7 +207,7 @@ pub fn detection(member_count: usize, crash_count: usize, seed: u64) -> Vec<Gate
 /// Returns the maximum suspicion timeout of `Timing::LAN`: `α β max(1, log10 n)` periods, with α = 4 and β = 6.
 #[must_use]
 pub fn longest_suspicion_timeout(member_count: usize) -> Duration {
-    Duration::from_secs_f64(24.0 * float(to_u64(member_count)).log10().max(1.0))
+    Duration::from_secs_f64(24.0 * to_f64(to_u64(member_count)).log10().max(1.0))
 }
 
 /// Returns the time within which the manual promises that all survivors detect a mass failure.
@@ -221,15 +221,15 @@ pub fn mass_failure_limit(member_count: usize) -> Duration {
 pub fn mass_failure(member_count: usize, survivor_count: usize, seed: u64) -> Gate {
     let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(Duration::from_secs(3));
-    for member in survivor_count..member_count {
-        world.crash(member);
+    for slot in survivor_count..member_count {
+        world.crash(slot);
     }
     let limit = mass_failure_limit(member_count);
     let is_done = |world: &World| world.running().all(|(_, swim)| swim.size() == survivor_count);
     let elapsed = world.run_until_done(Duration::from_millis(500), limit * 4, is_done);
     let name =
         format!("crash of {} members known to all {survivor_count} survivors", member_count - survivor_count);
-    Gate::within(&name, float(limit.as_secs()), elapsed)
+    Gate::within_seconds(&name, to_f64(limit.as_secs()), elapsed)
 }
 
 /// Measures the time until 99.99 % of the members know that one member has changed its metadata.
@@ -258,14 +258,14 @@ pub fn dissemination(member_count: usize, attempt_count: u64, seed: u64) -> Gate
     }
     let gossip_interval_seconds = 0.2;
     let limit_seconds = rumor_rounds(member_count) * gossip_interval_seconds;
-    Gate::below("news known to 99.99 %, median", limit_seconds, "s", Some(quantile(&spread_times, 0.5)))
+    Gate::at_most("news known to 99.99 %, median", limit_seconds, "s", Some(quantile(&spread_times, 0.5)))
 }
 
 /// Returns the rounds that a rumor needs to reach 99.99 % of n members.
 ///
 /// By the logistic law, it has reached the share `1 / (1 + (n+1) e^(-f t / 2))` after t rounds. The fanout f is 3.
 fn rumor_rounds(member_count: usize) -> f64 {
-    let n = float(to_u64(member_count));
+    let n = to_f64(to_u64(member_count));
     let reached_share = |rounds: f64| 1.0 / (1.0 + (n + 1.0) * (-1.5 * rounds).exp());
     let mut rounds = 1.0;
     while reached_share(rounds) < 0.9999 {
@@ -301,12 +301,12 @@ pub fn merge(member_count: usize, partition_seconds: u64, seed: u64) -> Vec<Gate
         world.datagrams - datagrams_before
     );
     vec![
-        Gate::within(&name, float(limit_seconds), elapsed),
-        Gate::below(
+        Gate::within_seconds(&name, to_f64(limit_seconds), elapsed),
+        Gate::at_most(
             &format!("healthy members declared dead in the merge after {partition_seconds} s"),
             0.0,
             "",
-            Some(float(to_u64(death_count))),
+            Some(to_f64(to_u64(death_count))),
         ),
     ]
 }
@@ -328,8 +328,8 @@ pub fn join(member_count: usize, seed: u64) -> Vec<Gate> {
     };
     let limit_seconds = if member_count <= 1000 { 3.0 } else { 10.0 };
     vec![
-        Gate::within("a newcomer knows all", limit_seconds, time_to_know_all),
-        Gate::within("and is known to all", limit_seconds, total_time),
+        Gate::within_seconds("a newcomer knows all", limit_seconds, time_to_know_all),
+        Gate::within_seconds("and is known to all", limit_seconds, total_time),
     ]
 }
 
@@ -343,25 +343,25 @@ pub fn false_deaths(member_count: usize, loss_percent: u64, member_hours: u64, s
     let death_count = sum_over_members(&world, |stats| stats.declared_dead);
     let limit = if loss_percent <= 10 { 0.0 } else { 0.05 };
     let name = format!("false deaths a member and hour at {loss_percent} % loss, {member_hours} h");
-    Gate::below(&name, limit, "", Some(float(death_count) / float(member_hours)))
+    Gate::at_most(&name, limit, "", Some(to_f64(death_count) / to_f64(member_hours)))
 }
 
 /// Measures the share of probes that fail although their target is healthy, without the probe over a stream.
 #[must_use]
-pub fn false_suspicions(loss_percent: u64, failures_min: u64, seed: u64) -> Gate {
+pub fn false_suspicions(loss_percent: u64, failed_probes_min: u64, seed: u64) -> Gate {
     let caution = Caution { stream_ping: false, awareness: false, ..Caution::ALL };
     let setting = Setting { loss_ppm: loss_percent * 10_000, caution, ..Setting::new(100, seed) };
-    let p = float(loss_percent) / 100.0;
+    let p = to_f64(loss_percent) / 100.0;
     // The direct probe needs two datagrams, and the probe through each of the three helpers needs four.
     let expected_share = (1.0 - (1.0 - p).powi(2)) * (1.0 - (1.0 - p).powi(4)).powi(3);
     let mut world = World::new(setting);
     // Runs until there are enough failures for a small error of the mean.
-    while sum_over_members(&world, |stats| stats.probes_failed) < failures_min {
+    while sum_over_members(&world, |stats| stats.probes_failed) < failed_probes_min {
         world.run_for(Duration::from_secs(10));
     }
-    let failed_probes = sum_over_members(&world, |stats| stats.probes_failed);
-    let measured = float(failed_probes) / float(sum_over_members(&world, |stats| stats.probes));
-    Gate::near(
+    let failed_probe_count = sum_over_members(&world, |stats| stats.probes_failed);
+    let measured = to_f64(failed_probe_count) / to_f64(sum_over_members(&world, |stats| stats.probes));
+    Gate::close_to(
         &format!("probes that fail at {loss_percent} % loss, a thousand"),
         expected_share * 1e3,
         0.1,
@@ -384,7 +384,7 @@ pub fn pause(member_count: usize, attempt_count: u64, seed: u64) -> Gate {
     }
     let name =
         format!("healthy members declared dead by one that was stopped for 30 s, {attempt_count} runs");
-    Gate::below(&name, 0.0, "", Some(float(death_count)))
+    Gate::at_most(&name, 0.0, "", Some(to_f64(death_count)))
 }
 
 /// Repeats Lifeguard's experiment: some of a hundred members are paused again and again. Compares the false deaths of
@@ -393,7 +393,7 @@ pub fn pause(member_count: usize, attempt_count: u64, seed: u64) -> Gate {
 pub fn lifeguard(seed: u64) -> Vec<Gate> {
     let deaths_without_lifeguard = false_deaths_with_slow_members(Caution::NONE, seed);
     let deaths_with_lifeguard = false_deaths_with_slow_members(Caution::ALL, seed);
-    let factor = float(deaths_without_lifeguard) / float(deaths_with_lifeguard.max(1));
+    let factor = to_f64(deaths_without_lifeguard) / to_f64(deaths_with_lifeguard.max(1));
     vec![Gate {
         name: "false deaths of healthy members, plain SWIM against ours".to_owned(),
         expected: "at least 50 times fewer".to_owned(),
@@ -414,8 +414,8 @@ fn false_deaths_with_slow_members(caution: Caution, seed: u64) -> u64 {
                 // The slow members run only for a moment between pauses: long enough to send their claims and to
                 // receive a few messages.
                 let events_per_resume_max = 2;
-                for member in 0..slow_count {
-                    world.starve(member, Duration::from_millis(pause_ms), events_per_resume_max);
+                for slot in 0..slow_count {
+                    world.pause_and_throttle(slot, Duration::from_millis(pause_ms), events_per_resume_max);
                 }
                 world.run_for(Duration::from_millis(pause_ms + 1));
                 elapsed_ms += pause_ms + 1;
@@ -435,7 +435,7 @@ pub fn churn(member_count: usize, minutes: u64, seed: u64) -> Vec<Gate> {
     let crashes_per_second = (crashes_per_minute / 60).max(1);
     let downtime_seconds = 30;
     let mut restarts_by_second = SortedMap::<u64, Vec<usize>>::new();
-    let mut next_victim = SEED_MEMBERS;
+    let mut next_victim = SEED_MEMBER_COUNT;
     for second in 0..minutes * 60 {
         for _ in 0..crashes_per_second {
             if world.swim(next_victim).is_some() {
@@ -443,20 +443,21 @@ pub fn churn(member_count: usize, minutes: u64, seed: u64) -> Vec<Gate> {
                 restarts_by_second.entry(second + downtime_seconds).or_default().push(next_victim);
             }
             // The members crash in turn, except for the seeds.
-            next_victim = SEED_MEMBERS + (next_victim + 1 - SEED_MEMBERS) % (member_count - SEED_MEMBERS);
+            next_victim = SEED_MEMBER_COUNT
+                + (next_victim + 1 - SEED_MEMBER_COUNT) % (member_count - SEED_MEMBER_COUNT);
         }
-        for member in restarts_by_second.remove(&second).unwrap_or_default() {
-            world.restart(member);
+        for slot in restarts_by_second.remove(&second).unwrap_or_default() {
+            world.restart(slot);
         }
         world.run_for(Duration::from_secs(1));
     }
-    for member in restarts_by_second.into_values().flatten() {
-        world.restart(member);
+    for slot in restarts_by_second.into_values().flatten() {
+        world.restart(slot);
     }
     let elapsed = world.run_until_done(Duration::from_millis(500), Duration::from_secs(300), |world| {
         world.running().all(|(_, swim)| {
-            swim.members().filter(|member| member.state == State::Alive).count() == world.running().count()
+            swim.members().filter(|slot| slot.state == State::Alive).count() == world.running().count()
         })
     });
-    vec![Gate::within("all agree after churn of 5 % a minute", 300.0, elapsed)]
+    vec![Gate::within_seconds("all agree after churn of 5 % a minute", 300.0, elapsed)]
 }

@@ -9,7 +9,7 @@ use crate::components::swim::world::{address_of, id_of};
 use crate::kit::runtime::choice::pick;
 
 /// Draws a valid configuration for the first slot.
-pub(super) fn random(rng: &mut Stream) -> Config {
+pub(super) fn random_config(rng: &mut Stream) -> Config {
     let policies = [IdConflictPolicy::KeepNewest, IdConflictPolicy::KeepOldest, IdConflictPolicy::Report];
     loop {
         let caution = Caution {
@@ -45,18 +45,18 @@ pub(super) fn random(rng: &mut Stream) -> Config {
 fn random_timing(rng: &mut Stream) -> Timing {
     let period = Duration::from_millis(*pick(rng, &[9, 10, 1000, 1000]));
     // An application writes `Duration::MAX` for "never" or "forever".
-    let mut random_periods = |period_counts: &[u32]| {
+    let mut random_duration = |period_counts: &[u32]| {
         if rng.chance(1, 32) { Duration::MAX } else { period * *pick(rng, period_counts) }
     };
     Timing {
         period,
-        gossip_interval: random_periods(&[1, 10]) / 5,
-        recently_dead: random_periods(&[0, 30]),
-        sync_interval: random_periods(&[1, 30]),
-        heal_interval: random_periods(&[1, 5]),
-        retention: random_periods(&[0, 1, 20]),
+        gossip_interval: random_duration(&[1, 10]) / 5,
+        recently_dead: random_duration(&[0, 30]),
+        sync_interval: random_duration(&[1, 30]),
+        heal_interval: random_duration(&[1, 5]),
+        retention: random_duration(&[0, 1, 20]),
         suspicion_min: {
-            let timeout = random_periods(&[0, 3]);
+            let timeout = random_duration(&[0, 3]);
             rng.chance(1, 3).then_some(timeout)
         },
         probe_timeout: period * *pick(rng, &[0, 1, 3, 4]) / 4,

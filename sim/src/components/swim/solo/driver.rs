@@ -13,12 +13,12 @@ use rivven_cluster::swim::{
 use rivven_cluster::time::Instant;
 
 use super::config;
-use super::peers::{Peers, WALL_START_SECONDS, first_record};
+use super::peers::{Peers, WALL_START_SECONDS, initial_record};
 use crate::components::swim::world::{VERBOSE, id_of};
 use crate::kit::runtime::choice::pick;
 
 /// Position of the sequence number in a datagram.
-const SEQUENCE_RANGE: core::ops::Range<usize> = 38..42;
+const SEQUENCE_NUMBER_BYTES: core::ops::Range<usize> = 38..42;
 
 /// A request of the member that has no response yet.
 pub(super) struct OpenRequest {
@@ -36,7 +36,7 @@ pub(super) struct Driver {
     /// The open requests of the member, oldest first.
     pub(super) open_requests: Vec<OpenRequest>,
     /// A member of another cluster, which parses the datagrams and then drops them.
-    parser: Swim,
+    datagram_parser: Swim,
     /// The live members according to the events.
     live_members: BTreeSet<NodeId>,
 }
@@ -44,14 +44,17 @@ pub(super) struct Driver {
 impl Driver {
     pub(super) fn start(seed: Seed) -> Driver {
         let mut rng = seed.stream("solo", 0);
-        let config = config::random(&mut rng);
+        let config = config::random_config(&mut rng);
         let start_member = |config| {
             let initial_state = Start { wall: WallSeconds(WALL_START_SECONDS), remembered: None, seed };
             Swim::start(config, initial_state, Instant::ORIGIN).expect("a valid configuration")
         };
         Driver {
             swim: start_member(config.clone()),
-            parser: start_member(Config { cluster: "other".parse().expect("a name"), ..config.clone() }),
+            datagram_parser: start_member(Config {
+                cluster: "other".parse().expect("a name"),
+                ..config.clone()
+            }),
             config,
             peers: Peers {
                 slot_count: *pick(&mut rng, &[2, 4, 8, 40]),
@@ -76,14 +79,14 @@ impl Driver {
         }
         let expects_response = matches!(input, Input::Asked { .. }) && !self.has_stopped();
         self.swim.handle(self.now, input);
-        let mut answers = self.poll(usize::MAX);
+        let mut answers = self.poll_outputs(usize::MAX);
         let expected_count = if expects_response { 1 } else { 0 };
         assert_eq!(answers.len(), expected_count, "each request has one response");
         answers.pop()
     }
 
     pub(super) fn receive(&mut self, from: NodeId, bytes: Vec<u8>) {
-        self.handle(Input::Datagram { from, via: first_record(from).address, bytes });
+        self.handle(Input::Datagram { from, via: initial_record(from).address, bytes });
     }
 
     /// Fires the next timer, late by `delay`. Some outputs may wait until after the next step.
@@ -93,11 +96,11 @@ impl Driver {
         self.swim.handle_timeout(self.now);
         // Either one output is taken, or all of them.
         let outputs_max = *pick(&mut self.peers.rng, &[1, usize::MAX]);
-        assert_eq!(self.poll(outputs_max), [], "a response without a request");
+        assert_eq!(self.poll_outputs(outputs_max), [], "a response without a request");
     }
 
     /// Takes up to `outputs_max` outputs, and returns the responses among them.
-    fn poll(&mut self, outputs_max: usize) -> Vec<Answer> {
+    fn poll_outputs(&mut self, outputs_max: usize) -> Vec<Answer> {
         let mut answers = Vec::new();
         for _ in 0..outputs_max {
             match self.swim.poll() {
@@ -127,10 +130,11 @@ impl Driver {
             && let Some(id) = to.id
         {
             self.peers.last_ping_target = id;
-            self.peers.last_ping_sequence.copy_from_slice(&bytes[SEQUENCE_RANGE]);
+            self.peers.last_ping_sequence.copy_from_slice(&bytes[SEQUENCE_NUMBER_BYTES]);
         }
-        self.parser.handle(Instant::ORIGIN, Input::Datagram { from: self.config.id, via: to.address, bytes });
-        assert!(self.parser.stats().malformed.is_empty(), "the member sends a malformed datagram");
+        self.datagram_parser
+            .handle(Instant::ORIGIN, Input::Datagram { from: self.config.id, via: to.address, bytes });
+        assert!(self.datagram_parser.stats().malformed.is_empty(), "the member sends a malformed datagram");
     }
 
     fn on_event(&mut self, event: Event) {
@@ -148,8 +152,8 @@ impl Driver {
     }
 
     /// Checks that the table is within its limits, and agrees with the events.
-    pub(super) fn check(&mut self) {
-        assert_eq!(self.poll(usize::MAX), [], "a response without a request");
+    pub(super) fn check_table(&mut self) {
+        assert_eq!(self.poll_outputs(usize::MAX), [], "a response without a request");
         self.swim.assert_invariants();
         assert!(self.swim.members().count() <= self.config.members_max.max(1), "the table exceeds its limit");
         assert_eq!(self.swim.size(), self.live_members.len(), "the events disagree with the table");

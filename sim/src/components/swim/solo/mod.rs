@@ -16,23 +16,23 @@ use rivven_cluster::swim::{
 };
 
 use self::driver::Driver;
-use self::peers::{KINDS, STATES, WALL_START_SECONDS, first_record};
+use self::peers::{KINDS, WALL_START_SECONDS, WEIGHTED_STATES, initial_record};
 use super::world::id_of;
 use crate::kit::runtime::choice::{below, pick};
 
 /// Maximum number of steps of a seed.
 const STEPS_MAX: u64 = 1200;
 /// Size of the table above which a run ends early, because its steps are expensive.
-const TABLE_SIZE_MAX: usize = 2000;
+const LIVE_MEMBERS_MAX: usize = 2000;
 
 /// Number of datagrams at once that exceeds the rate limit for one peer.
 const FLOOD_DATAGRAMS: usize = 4001;
 /// Maximum number of requests that a member opens to peers that it has just met.
 const OPEN_REQUESTS_MAX: usize = 64;
 /// Maximum number of claims that a member reads from one datagram.
-const CLAIMS_MAX: usize = 128;
+const CLAIMS_PER_DATAGRAM_MAX: usize = 128;
 /// Number of dead members that even a small table may hold.
-const DEAD_MEMBERS_ALLOWED: usize = 4096;
+const TOMBSTONE_CAPACITY_MIN: usize = 4096;
 
 /// Number of steps between two floods.
 const FLOOD_INTERVAL_STEPS: u64 = 128;
@@ -91,18 +91,18 @@ pub(super) fn run_seed(seed: u64) -> u64 {
         if has_floods && is_flood_due && !driver.has_stopped() {
             driver.flood();
         }
-        if driver.swim.size() > TABLE_SIZE_MAX {
+        if driver.swim.size() > LIVE_MEMBERS_MAX {
             break;
         }
         driver.step();
         if step % CHECK_INTERVAL_STEPS == 0 || !has_floods {
-            driver.check();
+            driver.check_table();
         }
     }
     if !has_floods {
         driver.run_until_peers_are_forgotten();
     }
-    driver.check();
+    driver.check_table();
     driver.swim.membership_hash() ^ driver.swim.stats().sent_bytes
 }
 
@@ -113,10 +113,10 @@ impl Driver {
             0..=19 => self.fire_timer(Duration::ZERO),
             // The timer is ten periods late, as after a pause.
             20 => self.fire_timer(self.config.timing.period * 10),
-            21..=28 => self.respond(),
-            29..=34 => self.send_random_request(),
-            35 | 36 => _ = self.handle(Input::Met { id, address: first_record(id).address }),
-            37 => self.change_record(),
+            21..=28 => self.respond_to_open_request(),
+            29..=34 => self.deliver_random_request(),
+            35 | 36 => _ = self.handle(Input::Met { id, address: initial_record(id).address }),
+            37 => self.change_own_record(),
             38 => {
                 let seconds_behind = *pick(&mut self.peers.rng, &[0, 0, 0, 0, 100_000]);
                 self.handle(Input::WallClock(WallSeconds(WALL_START_SECONDS - seconds_behind)));
@@ -133,11 +133,11 @@ impl Driver {
         let mut claims = Vec::new();
         for _ in 0..peers.rng.below(4) {
             let id = peers.random_member();
-            claims.push((*pick(&mut peers.rng, &STATES), peers.random_record(&self.swim, id)));
+            claims.push((*pick(&mut peers.rng, &WEIGHTED_STATES), peers.random_record(&self.swim, id)));
         }
         let source = peers.random_record(&self.swim, from);
         let kind = *pick(&mut peers.rng, &KINDS);
-        let mut bytes = peers.datagram(&source, kind, &claims);
+        let mut bytes = peers.encode_datagram(&source, kind, &claims);
         let damage = Damage::random(&mut peers.rng);
         if let Some(damage) = damage {
             damage.apply(&mut peers.rng, &mut bytes);
@@ -167,7 +167,7 @@ impl Driver {
         );
     }
 
-    fn send_random_request(&mut self) {
+    fn deliver_random_request(&mut self) {
         let from = self.peers.random_member();
         let question = self.peers.random_question(&self.swim);
         let is_forged = from == self.config.id && question != Question::Ping;
@@ -185,7 +185,7 @@ impl Driver {
     }
 
     /// Responds to the latest open request, sometimes as the wrong member.
-    fn respond(&mut self) {
+    fn respond_to_open_request(&mut self) {
         let Some(request) = self.open_requests.pop() else { return };
         let from = match request.to.id {
             Some(id) if self.peers.rng.chance(7, 8) => id,
@@ -196,18 +196,18 @@ impl Driver {
     }
 
     /// Changes the address or the metadata. The epoch must advance exactly if the change is possible.
-    fn change_record(&mut self) {
+    fn change_own_record(&mut self) {
         let previous_record = *self.swim.record();
         let is_participating = !self.has_stopped() && self.swim.lifecycle() != Lifecycle::Leaving;
         let is_valid_change = if self.peers.rng.chance(1, 2) {
-            let address = first_record(self.peers.random_member()).address;
+            let address = initial_record(self.peers.random_member()).address;
             self.swim.relocate(self.now, address);
             address != previous_record.address
         } else {
             // Up to 64 bytes are gossiped inline. Longer metadata is fetched.
-            let length = *pick(&mut self.peers.rng, &[0, 64, 65, METADATA_MAX + 1]);
-            self.handle(Input::Describe(vec![3; length]));
-            length <= METADATA_MAX
+            let metadata_bytes = *pick(&mut self.peers.rng, &[0, 64, 65, METADATA_MAX + 1]);
+            self.handle(Input::Describe(vec![3; metadata_bytes]));
+            metadata_bytes <= METADATA_MAX
         };
         assert_eq!(
             self.swim.record().epoch > previous_record.epoch,
@@ -218,26 +218,26 @@ impl Driver {
 
     /// Sends more of one thing at once than the member has capacity for.
     fn flood(&mut self) {
-        let source = first_record(self.peers.random_peer());
-        self.check();
+        let source = initial_record(self.peers.random_peer());
+        self.check_table();
         match self.peers.rng.below(40) {
             0 | 1 => self.flood_gossip(&source),
             2..=5 => self.flood_ping_requests(),
-            // These are more than `DEAD_MEMBERS_ALLOWED`.
+            // These are more than `TOMBSTONE_CAPACITY_MIN`.
             6 => self.flood_claims(State::Dead, 4400),
             7 => self.flood_table(),
             8..=17 => {
-                let state = *pick(&mut self.peers.rng, &STATES);
-                let count = below(&mut self.peers.rng, 600);
-                self.flood_claims(state, count);
+                let state = *pick(&mut self.peers.rng, &WEIGHTED_STATES);
+                let slot_count = below(&mut self.peers.rng, 600);
+                self.flood_claims(state, slot_count);
             }
             _ => self.flood_new_peers(),
         }
-        self.check();
+        self.check_table();
     }
 
     fn flood_gossip(&mut self, source: &Record) {
-        let bytes = self.peers.datagram(source, Kind::Gossip, &[]);
+        let bytes = self.peers.encode_datagram(source, Kind::Gossip, &[]);
         let rate_limited_before = self.swim.stats().flooding;
         for _ in 0..FLOOD_DATAGRAMS {
             self.receive(source.id, bytes.clone());
@@ -247,8 +247,8 @@ impl Driver {
 
     fn flood_ping_requests(&mut self) {
         for _ in 0..400 {
-            let source = first_record(self.peers.random_peer());
-            let bytes = self.peers.datagram(&source, Kind::PingReq, &[]);
+            let source = initial_record(self.peers.random_peer());
+            let bytes = self.peers.encode_datagram(&source, Kind::PingReq, &[]);
             self.receive(source.id, bytes);
         }
     }
@@ -258,7 +258,7 @@ impl Driver {
         let open_requests_before = self.open_requests.len();
         let first_unknown_slot = 1000;
         for id in (first_unknown_slot..).take(OPEN_REQUESTS_MAX + 6).map(id_of) {
-            self.handle(Input::Met { id, address: first_record(id).address });
+            self.handle(Input::Met { id, address: initial_record(id).address });
         }
         assert!(
             self.open_requests.len() <= open_requests_before + OPEN_REQUESTS_MAX,
@@ -268,21 +268,21 @@ impl Driver {
     }
 
     /// Makes the same claim about many members, with more claims in each datagram than a member reads.
-    fn flood_claims(&mut self, state: State, count: usize) {
-        let claims: Vec<_> = (1..count).map(|slot| (state, first_record(id_of(slot)))).collect();
-        let source = first_record(self.peers.random_peer());
-        for chunk in claims.chunks(CLAIMS_MAX + 2) {
-            let bytes = self.peers.datagram(&source, Kind::Gossip, chunk);
+    fn flood_claims(&mut self, state: State, slot_count: usize) {
+        let claims: Vec<_> = (1..slot_count).map(|slot| (state, initial_record(id_of(slot)))).collect();
+        let source = initial_record(self.peers.random_peer());
+        for chunk in claims.chunks(CLAIMS_PER_DATAGRAM_MAX + 2) {
+            let bytes = self.peers.encode_datagram(&source, Kind::Gossip, chunk);
             let size_before = self.swim.size();
             self.receive(source.id, bytes);
             assert!(
-                self.swim.size() <= size_before + CLAIMS_MAX,
+                self.swim.size() <= size_before + CLAIMS_PER_DATAGRAM_MAX,
                 "too many claims of one datagram are applied"
             );
         }
         let dead_count = self.swim.members().count() - self.swim.size();
         assert!(
-            dead_count <= DEAD_MEMBERS_ALLOWED.max(4 * self.swim.size()),
+            dead_count <= TOMBSTONE_CAPACITY_MIN.max(4 * self.swim.size()),
             "the table holds {dead_count} dead members"
         );
     }
@@ -290,7 +290,8 @@ impl Driver {
     /// Pushes more records than the about 20,000 that one response may list, and then sends a digest.
     fn flood_table(&mut self) {
         let from = self.peers.random_peer();
-        let cards = (1..21_000).map(|slot| Card { record: first_record(id_of(slot)), metadata: Vec::new() });
+        let cards =
+            (1..21_000).map(|slot| Card { record: initial_record(id_of(slot)), metadata: Vec::new() });
         let exchange = Question::Exchange { wanted: Vec::new(), cards: cards.collect(), accused: Vec::new() };
         for question in [exchange, Question::Digest(vec![0; DIGEST_BUCKETS])] {
             if let Some(Answer::Differences { known: listed_members, .. }) =
@@ -300,7 +301,7 @@ impl Driver {
             }
         }
         for _ in 0..8 {
-            self.respond();
+            self.respond_to_open_request();
         }
     }
 

@@ -28,7 +28,8 @@ pub(super) const KINDS: [Kind; 10] = [
     Kind::VersionMismatch,
 ];
 /// The states to draw from. `Alive` is twice as likely as the others.
-pub(super) const STATES: [State; 5] = [State::Alive, State::Alive, State::Suspect, State::Dead, State::Left];
+pub(super) const WEIGHTED_STATES: [State; 5] =
+    [State::Alive, State::Alive, State::Suspect, State::Dead, State::Left];
 
 /// The other members, which exist only as the senders and subjects of messages.
 pub(super) struct Peers {
@@ -42,7 +43,7 @@ pub(super) struct Peers {
 }
 
 /// Returns the first record of a member. Members with even IDs use IPv6, and the first few share a failure domain.
-pub(super) fn first_record(id: NodeId) -> Record {
+pub(super) fn initial_record(id: NodeId) -> Record {
     let mut address = address_of(slot_of(id));
     if id.value().is_multiple_of(2) {
         address = SocketAddr::from((Ipv6Addr::from(0xfd << 120 | u128::from(id.value())), 7946));
@@ -64,7 +65,7 @@ impl Peers {
 
     /// Draws a record that is mostly close to the one that the member holds.
     pub(super) fn random_record(&mut self, swim: &Swim, id: NodeId) -> Record {
-        let mut record = first_record(id);
+        let mut record = initial_record(id);
         let held_epoch = swim.member(id).map_or(record.epoch, |member| member.record.epoch);
         let previous_epoch = held_epoch.value() - 1;
         // The result is the previous, the same or the next incarnation, or is in the next generation.
@@ -127,7 +128,7 @@ impl Peers {
                 Answer::Metadata { version: 2, bytes: vec![2; *pick(&mut self.rng, &[1, METADATA_MAX + 1])] }
             }
             Question::Digest(_) => {
-                let state = *pick(&mut self.rng, &STATES);
+                let state = *pick(&mut self.rng, &WEIGHTED_STATES);
                 let no_record_hash = 0;
                 let listed_members = self.random_accusations(swim).into_iter().map(|(id, epoch)| Known {
                     id,
@@ -144,7 +145,12 @@ impl Peers {
     }
 
     /// Encodes a valid datagram with these claims. It refers to the member's last ping.
-    pub(super) fn datagram(&mut self, source: &Record, kind: Kind, claims: &[(State, Record)]) -> Vec<u8> {
+    pub(super) fn encode_datagram(
+        &mut self,
+        source: &Record,
+        kind: Kind,
+        claims: &[(State, Record)],
+    ) -> Vec<u8> {
         let magic_and_version = b"Rv\x01\0";
         let cluster_hash = &xxh3_64(b"swim").to_le_bytes()[..4];
         let kind_number = KINDS.iter().position(|listed| *listed == kind).expect("all kinds are listed");

@@ -7,17 +7,17 @@ use super::{World, slot_of};
 
 impl World {
     /// Checks a member after a step: its own invariants, and that no claim in its table was replaced by an older one.
-    pub(super) fn check(&mut self, member: usize) {
-        let Some(swim) = &self.slots[member].swim else { return };
+    pub(super) fn check_member(&mut self, slot: usize) {
+        let Some(swim) = &self.hosts[slot].swim else { return };
         swim.assert_invariants();
         for subject in swim.members() {
             let id = subject.record.id;
             let epoch = subject.record.epoch.value();
             let claim = (epoch, subject.state);
-            if let Some(previous_claim) = self.last_claims.insert((member, id), claim) {
+            if let Some(previous_claim) = self.last_claims.insert((slot, id), claim) {
                 assert!(
                     claim >= previous_claim,
-                    "member {member} held {id} as {previous_claim:?}, then as {claim:?}"
+                    "member {slot} held {id} as {previous_claim:?}, then as {claim:?}"
                 );
                 let (old_epoch, old_state) = previous_claim;
                 let has_returned = !old_state.is_live() && subject.state.is_live();
@@ -29,7 +29,7 @@ impl World {
             if let Some(highest) = self.highest_epoch(id) {
                 assert!(
                     epoch <= highest || self.has_corrupted_datagram,
-                    "member {member} holds an epoch that {id} never minted"
+                    "member {slot} holds an epoch that {id} never minted"
                 );
             }
         }
@@ -37,8 +37,8 @@ impl World {
 
     /// Returns the highest epoch that the processes with an ID have created, if one of them runs.
     fn highest_epoch(&self, id: NodeId) -> Option<u64> {
-        let clones = self.clones.iter().filter(|clone| self.slots[**clone].id == id);
-        let slots = [slot_of(id)].into_iter().chain(clones.copied()).filter_map(|slot| self.slots.get(slot));
+        let clones = self.clone_slots.iter().filter(|clone| self.hosts[**clone].id == id);
+        let slots = [slot_of(id)].into_iter().chain(clones.copied()).filter_map(|slot| self.hosts.get(slot));
         let is_running = slots.clone().any(|slot| slot.swim.is_some());
         if !is_running {
             return None;

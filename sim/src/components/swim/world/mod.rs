@@ -37,7 +37,7 @@ thread_local! {
 }
 
 /// Number of members whose addresses are the default seeds. They have the first slots.
-pub(super) const SEED_MEMBERS: usize = 3;
+pub(super) const SEED_MEMBER_COUNT: usize = 3;
 /// Maximum number of events that wait in the socket of a paused member. Further ones are lost.
 const WAITING_EVENTS_MAX: usize = 4096;
 /// Wall clock at the start of the simulation, in seconds.
@@ -72,7 +72,7 @@ enum MemberEvent {
 }
 
 /// Slot of a member, which remains when the member crashes.
-struct Slot {
+struct Host {
     /// The running process; `None` after a crash.
     swim: Option<Box<Swim>>,
     /// ID of the member. It belongs to this slot, unless the host is a clone of another member's host.
@@ -80,7 +80,7 @@ struct Slot {
     /// Address at which the member is reached.
     address: SocketAddr,
     /// Number of processes that have started in this slot.
-    boot: u32,
+    boot_number: u32,
     /// Seconds by which the wall clock of the member is behind when it starts.
     clock_lag_seconds: u32,
     /// Metadata with which the member starts.
@@ -122,11 +122,11 @@ pub struct ReportedEvent {
 pub struct World {
     setting: Setting,
     now: Instant,
-    slots: Vec<Slot>,
+    hosts: Vec<Host>,
     /// Slot that is reached at the original address of each slot: the same one, unless two members swapped addresses.
     address_owners: Vec<usize>,
     /// Slots of the cloned hosts.
-    clones: Vec<usize>,
+    clone_slots: Vec<usize>,
     /// Future events, each with the slot of its member.
     queue: Queue<(usize, MemberEvent)>,
     timers: Timers,
@@ -170,8 +170,8 @@ pub fn is_death(event: &Event) -> bool {
 
 /// Returns the ID of the member in a slot.
 #[must_use]
-pub fn id_of(member: usize) -> NodeId {
-    NodeId::new(to_u64(member) + 1).expect("one more than an index")
+pub fn id_of(slot: usize) -> NodeId {
+    NodeId::new(to_u64(slot) + 1).expect("one more than an index")
 }
 
 /// Returns the slot of a member.
@@ -182,13 +182,13 @@ pub fn slot_of(id: NodeId) -> usize {
 
 /// Returns the original address of a slot. The member may have swapped it with another one.
 #[must_use]
-pub fn address_of(member: usize) -> SocketAddr {
-    let [_, b, c, d] = u32::try_from(member).expect("a slot").to_be_bytes();
+pub fn address_of(slot: usize) -> SocketAddr {
+    let [_, b, c, d] = u32::try_from(slot).expect("a slot").to_be_bytes();
     SocketAddr::from((Ipv4Addr::new(10, b, c, d), 7946))
 }
 
 /// Returns the slot whose original address this is. It inverts [`address_of`].
-fn slot_at(address: SocketAddr) -> Option<usize> {
+fn original_slot_at(address: SocketAddr) -> Option<usize> {
     match address {
         SocketAddr::V4(v4) => {
             let [_, b, c, d] = v4.ip().octets();
@@ -198,8 +198,8 @@ fn slot_at(address: SocketAddr) -> Option<usize> {
     }
 }
 
-fn name_of(member: usize) -> PeerName {
-    address_of(member).to_string().parse().expect("an address is a name")
+fn peer_name_of(slot: usize) -> PeerName {
+    address_of(slot).to_string().parse().expect("an address is a name")
 }
 
 impl World {
@@ -209,9 +209,9 @@ impl World {
         let seed = Seed::new(setting.seed);
         let mut world = World {
             now: Instant::ORIGIN,
-            slots: Vec::new(),
+            hosts: Vec::new(),
             address_owners: Vec::new(),
-            clones: Vec::new(),
+            clone_slots: Vec::new(),
             queue: Queue::default(),
             timers: Timers::default(),
             network_rng: seed.stream("swim network", 0),
@@ -242,12 +242,12 @@ impl World {
     }
 
     fn add_slot(&mut self) -> usize {
-        let slot = self.slots.len();
-        self.slots.push(Slot {
+        let slot = self.hosts.len();
+        self.hosts.push(Host {
             swim: None,
             id: id_of(slot),
             address: address_of(slot),
-            boot: 0,
+            boot_number: 0,
             clock_lag_seconds: 0,
             metadata: Vec::new(),
             dns_records: SortedMap::new(),
@@ -266,51 +266,54 @@ impl World {
     /// Puts all other members into the table of each member, without any message.
     fn introduce_all(&mut self) {
         let records: Vec<_> =
-            self.slots.iter().filter_map(|slot| slot.swim.as_ref().map(|swim| *swim.record())).collect();
-        for member in 0..self.slots.len() {
-            if let Some(swim) = &mut self.slots[member].swim {
-                for record in records.iter().filter(|record| record.id != id_of(member)) {
+            self.hosts.iter().filter_map(|host| host.swim.as_ref().map(|swim| *swim.record())).collect();
+        for slot in 0..self.hosts.len() {
+            if let Some(swim) = &mut self.hosts[slot].swim {
+                for record in records.iter().filter(|record| record.id != id_of(slot)) {
                     swim.introduce(record);
                 }
             }
-            self.drain(member);
+            self.finish_step(slot);
         }
     }
 
     /// Starts the member of a slot, or restarts it.
-    fn start(&mut self, member: usize) {
-        let slot = &mut self.slots[member];
-        slot.boot += 1;
+    fn start(&mut self, slot: usize) {
+        let host = &mut self.hosts[slot];
+        host.boot_number += 1;
         // The very first process needs no seeds, and neither do members that know each other from the start.
-        let needs_no_seeds =
-            if self.setting.is_warm { self.now == Instant::ORIGIN } else { member == 0 && slot.boot == 1 };
+        let needs_no_seeds = if self.setting.is_warm {
+            self.now == Instant::ORIGIN
+        } else {
+            slot == 0 && host.boot_number == 1
+        };
         let cluster = "swim".parse().expect("a name");
-        let mut config = Config::new(slot.id, cluster, slot.address, slot.boot);
+        let mut config = Config::new(host.id, cluster, host.address, host.boot_number);
         config.timing = self.setting.timing;
         config.caution = self.setting.caution;
-        config.zone = u16::try_from(member % self.setting.zones).expect("a few zones");
-        config.metadata.clone_from(&slot.metadata);
+        config.zone = u16::try_from(slot % self.setting.zones).expect("a few zones");
+        config.metadata.clone_from(&host.metadata);
         config.seeds = if !self.setting.seeds.is_empty() {
             self.setting.seeds.clone()
         } else if needs_no_seeds {
             Vec::new()
         } else {
-            (0..SEED_MEMBERS.min(self.setting.members)).map(name_of).collect()
+            (0..SEED_MEMBER_COUNT.min(self.setting.members)).map(peer_name_of).collect()
         };
         let elapsed_seconds = u32::try_from(self.now.as_nanos() / 1_000_000_000).expect("a short run");
-        let process_number = to_u64(member) << 16 | u64::from(slot.boot);
+        let process_number = to_u64(slot) << 16 | u64::from(host.boot_number);
         let start = Start {
-            wall: WallSeconds(WALL_START_SECONDS + elapsed_seconds - slot.clock_lag_seconds),
+            wall: WallSeconds(WALL_START_SECONDS + elapsed_seconds - host.clock_lag_seconds),
             remembered: None,
             seed: self.seed.child("member", process_number),
         };
         let swim = Swim::start(config, start, self.now).expect("a sound configuration");
-        slot.swim = Some(Box::new(swim));
-        slot.paused_until = None;
+        host.swim = Some(Box::new(swim));
+        host.paused_until = None;
         // Events that arrived while the member was down were for its earlier process.
-        slot.waiting_events.clear();
-        self.last_claims.retain(|(observer, _), _| *observer != member);
-        self.drain(member);
+        host.waiting_events.clear();
+        self.last_claims.retain(|(observer, _), _| *observer != slot);
+        self.finish_step(slot);
     }
 
     /// Returns whether any datagram was corrupted.
@@ -322,7 +325,7 @@ impl World {
     /// Returns the number of slots, including empty ones.
     #[must_use]
     pub fn slot_count(&self) -> usize {
-        self.slots.len()
+        self.hosts.len()
     }
 
     /// Returns the current time.
@@ -333,16 +336,13 @@ impl World {
 
     /// Returns the running members with their slots.
     pub fn running(&self) -> impl Iterator<Item = (usize, &Swim)> {
-        self.slots
-            .iter()
-            .enumerate()
-            .filter_map(|(slot, state)| state.swim.as_deref().map(|swim| (slot, swim)))
+        self.hosts.iter().enumerate().filter_map(|(slot, host)| host.swim.as_deref().map(|swim| (slot, swim)))
     }
 
     /// Returns a member, if it runs.
     #[must_use]
-    pub fn swim(&self, member: usize) -> Option<&Swim> {
-        self.slots.get(member)?.swim.as_deref()
+    pub fn swim(&self, slot: usize) -> Option<&Swim> {
+        self.hosts.get(slot)?.swim.as_deref()
     }
 
     /// Returns the kept reports that a member in one of these slots is dead.
@@ -366,44 +366,44 @@ impl World {
     }
 
     /// Crashes a member.
-    pub fn crash(&mut self, member: usize) {
-        let incoming_calls = core::mem::take(&mut self.slots[member].incoming_calls);
+    pub fn crash(&mut self, slot: usize) {
+        let incoming_calls = core::mem::take(&mut self.hosts[slot].incoming_calls);
         for RemoteCall { requester, call } in incoming_calls.into_values() {
             self.fail_request(requester, call);
         }
-        let last_epoch = self.slots[member].swim.take().map_or(0, |swim| swim.record().epoch.value());
-        self.slots[member].highest_earlier_epoch = self.slots[member].highest_earlier_epoch.max(last_epoch);
-        self.slots[member].waiting_events.clear();
-        self.timers.clear(member);
+        let last_epoch = self.hosts[slot].swim.take().map_or(0, |swim| swim.record().epoch.value());
+        self.hosts[slot].highest_earlier_epoch = self.hosts[slot].highest_earlier_epoch.max(last_epoch);
+        self.hosts[slot].waiting_events.clear();
+        self.timers.clear(slot);
     }
 
     /// Restarts a crashed member, without any memory.
-    pub fn restart(&mut self, member: usize) {
-        self.start(member);
+    pub fn restart(&mut self, slot: usize) {
+        self.start(slot);
     }
 
     /// Passes an input to a member.
-    pub fn send_input(&mut self, member: usize, input: Input) {
-        self.push(self.now, member, MemberEvent::Input(Box::new(input)));
+    pub fn send_input(&mut self, slot: usize, input: Input) {
+        self.schedule(self.now, slot, MemberEvent::Input(Box::new(input)));
     }
 
     /// Pauses a member for a while.
-    pub fn pause(&mut self, member: usize, duration: Duration) {
-        self.starve(member, duration, usize::MAX);
+    pub fn pause(&mut self, slot: usize, duration: Duration) {
+        self.pause_and_throttle(slot, duration, usize::MAX);
     }
 
     /// Pauses a member for a while. After the pause it handles its timers and the given number of waiting events. It
     /// handles the rest only if it is not paused again at once.
-    pub fn starve(&mut self, member: usize, duration: Duration, events_per_resume_max: usize) {
+    pub fn pause_and_throttle(&mut self, slot: usize, duration: Duration, events_per_resume_max: usize) {
         let until = self.now + duration;
-        self.slots[member].paused_until = Some(until);
-        self.slots[member].events_per_resume_max = events_per_resume_max;
-        self.push(until, member, MemberEvent::Resume);
+        self.hosts[slot].paused_until = Some(until);
+        self.hosts[slot].events_per_resume_max = events_per_resume_max;
+        self.schedule(until, slot, MemberEvent::Resume);
     }
 
     /// Puts a member on one side of a partition.
-    pub fn set_side(&mut self, member: usize, side: u8) {
-        self.sides[member] = side;
+    pub fn set_side(&mut self, slot: usize, side: u8) {
+        self.sides[slot] = side;
     }
 
     /// Puts the first `count` members on the other side of a partition.
@@ -431,20 +431,20 @@ impl World {
         loop {
             let next_event_ns = self.queue.next_at();
             // A timer fires before an event with the same time.
-            if let Some((due_ns, member)) = self.timers.first()
+            if let Some((due_ns, slot)) = self.timers.earliest()
                 && next_event_ns.is_none_or(|event_ns| due_ns <= event_ns)
             {
                 if due_ns > end.as_nanos() {
                     break;
                 }
-                self.begin_event(due_ns);
-                self.fire_timer(member);
+                self.advance_to_event(due_ns);
+                self.fire_timer(slot);
             } else if let Some(event_ns) = next_event_ns
                 && event_ns <= end.as_nanos()
             {
-                self.begin_event(event_ns);
-                let (_, (member, member_event)) = self.queue.pop().expect("the queue has a next event");
-                self.dispatch(member, member_event);
+                self.advance_to_event(event_ns);
+                let (_, (slot, member_event)) = self.queue.pop().expect("the queue has a next event");
+                self.dispatch(slot, member_event);
             } else {
                 break;
             }
@@ -453,7 +453,7 @@ impl World {
     }
 
     /// Advances the clock to the time of an event or a timer, and counts it.
-    fn begin_event(&mut self, at_ns: u64) {
+    fn advance_to_event(&mut self, at_ns: u64) {
         self.now = Instant::from_nanos(at_ns);
         self.events += 1;
     }
@@ -463,11 +463,11 @@ impl World {
         self.run_until(self.now + duration);
     }
 
-    /// Runs until `is_done`, which is called after each `step`, returns true. Returns how long that took, or `None`
+    /// Runs until `is_done`, which is called after each `check_interval`, returns true. Returns how long that took, or `None`
     /// after `timeout`.
     pub fn run_until_done(
         &mut self,
-        step: Duration,
+        check_interval: Duration,
         timeout: Duration,
         mut is_done: impl FnMut(&World) -> bool,
     ) -> Option<Duration> {
@@ -479,77 +479,77 @@ impl World {
             if self.now.saturating_since(started_at) >= timeout {
                 return None;
             }
-            self.run_for(step);
+            self.run_for(check_interval);
         }
     }
 
-    fn push(&mut self, at: Instant, member: usize, member_event: MemberEvent) {
-        self.queue.push(at.as_nanos(), (member, member_event));
+    fn schedule(&mut self, at: Instant, slot: usize, member_event: MemberEvent) {
+        self.queue.push(at.as_nanos(), (slot, member_event));
     }
 
     /// Handles the due timer of a member. A paused member does not notice it.
-    fn fire_timer(&mut self, member: usize) {
-        let slot = &mut self.slots[member];
-        if slot.paused_until.is_some_and(|until| self.now < until) {
-            return self.timers.clear(member);
+    fn fire_timer(&mut self, slot: usize) {
+        let host = &mut self.hosts[slot];
+        if host.paused_until.is_some_and(|until| self.now < until) {
+            return self.timers.clear(slot);
         }
-        if slot.paused_until.is_some() {
-            self.resume(member);
+        if host.paused_until.is_some() {
+            self.resume(slot);
         }
-        if let Some(swim) = &mut self.slots[member].swim {
+        if let Some(swim) = &mut self.hosts[slot].swim {
             swim.handle_timeout(self.now);
-            assert!(swim.deadline().is_none_or(|at| at > self.now), "member {member} spins");
+            assert!(swim.deadline().is_none_or(|at| at > self.now), "member {slot} spins");
         }
-        self.drain(member);
+        self.finish_step(slot);
     }
 
     /// Handles an event, or queues it if the member is paused or earlier events are still waiting.
-    fn dispatch(&mut self, member: usize, member_event: MemberEvent) {
-        let slot = &mut self.slots[member];
-        if let Some(until) = slot.paused_until {
+    fn dispatch(&mut self, slot: usize, member_event: MemberEvent) {
+        let host = &mut self.hosts[slot];
+        if let Some(until) = host.paused_until {
             if self.now < until {
-                if slot.waiting_events.len() < WAITING_EVENTS_MAX {
-                    slot.waiting_events.push_back(member_event);
+                if host.waiting_events.len() < WAITING_EVENTS_MAX {
+                    host.waiting_events.push_back(member_event);
                 }
                 return;
             }
-            self.resume(member);
+            self.resume(slot);
         } else if matches!(member_event, MemberEvent::Resume) {
-            self.resume(member);
-        } else if !slot.waiting_events.is_empty() {
-            slot.waiting_events.push_back(member_event);
+            self.resume(slot);
+        } else if !host.waiting_events.is_empty() {
+            host.waiting_events.push_back(member_event);
             return;
         }
-        self.handle(member, member_event);
-        self.drain(member);
+        self.deliver(slot, member_event);
+        self.finish_step(slot);
     }
 
     /// Ends the pause of a member, which then handles its timers and up to `events_per_resume_max` waiting events.
-    fn resume(&mut self, member: usize) {
-        self.slots[member].paused_until = None;
+    fn resume(&mut self, slot: usize) {
+        self.hosts[slot].paused_until = None;
         // After a pause, a process may handle its timers first or the waiting events.
         if self.network_rng.chance(1, 2)
-            && let Some(swim) = &mut self.slots[member].swim
+            && let Some(swim) = &mut self.hosts[slot].swim
         {
             swim.handle_timeout(self.now);
-            self.drain(member);
+            self.finish_step(slot);
         }
-        for _ in 0..self.slots[member].events_per_resume_max {
-            let Some(member_event) = self.slots[member].waiting_events.pop_front() else { break };
-            self.handle(member, member_event);
+        for _ in 0..self.hosts[slot].events_per_resume_max {
+            let Some(member_event) = self.hosts[slot].waiting_events.pop_front() else { break };
+            self.deliver(slot, member_event);
         }
-        if !self.slots[member].waiting_events.is_empty() {
-            self.push(self.now + RESUME_INTERVAL, member, MemberEvent::Resume);
+        if !self.hosts[slot].waiting_events.is_empty() {
+            self.schedule(self.now + RESUME_INTERVAL, slot, MemberEvent::Resume);
         }
-        if let Some(swim) = &mut self.slots[member].swim {
+        if let Some(swim) = &mut self.hosts[slot].swim {
             swim.handle_timeout(self.now);
         }
     }
 
-    fn handle(&mut self, member: usize, member_event: MemberEvent) {
+    fn deliver(&mut self, slot: usize, member_event: MemberEvent) {
         let now = self.now;
-        let slot = &mut self.slots[member];
-        let Some(swim) = &mut slot.swim else {
+        let host = &mut self.hosts[slot];
+        let Some(swim) = &mut host.swim else {
             if let MemberEvent::Asked { requester, call, .. } = member_event {
                 self.fail_request(requester, call);
             }
@@ -562,9 +562,9 @@ impl World {
             }
             MemberEvent::Asked { requester, call, mut input } => {
                 // The member gets an ID of its own for the request, because the IDs of different requesters collide.
-                let local_call = CallId(slot.next_call_id);
-                slot.next_call_id += 1;
-                slot.incoming_calls.insert(local_call, RemoteCall { requester, call });
+                let local_call = CallId(host.next_call_id);
+                host.next_call_id += 1;
+                host.incoming_calls.insert(local_call, RemoteCall { requester, call });
                 if let Input::Asked { call, .. } = &mut *input {
                     *call = local_call;
                 }
@@ -575,55 +575,55 @@ impl World {
     }
 
     /// Handles the outputs of a member, and sets its timer.
-    fn drain(&mut self, member: usize) {
-        while let Some(output) = self.slots[member].swim.as_mut().and_then(|swim| swim.poll()) {
-            self.handle_output(member, output);
+    fn finish_step(&mut self, slot: usize) {
+        while let Some(output) = self.hosts[slot].swim.as_mut().and_then(|swim| swim.poll()) {
+            self.handle_output(slot, output);
         }
-        let Some(swim) = &self.slots[member].swim else { return };
+        let Some(swim) = &self.hosts[slot].swim else { return };
         let deadline = swim.deadline().map(|at| at.max(self.now).as_nanos());
-        if deadline != self.timers.of(member) {
+        if deadline != self.timers.due_ns_of(slot) {
             match deadline {
-                Some(at) => self.timers.set(member, at),
-                None => self.timers.clear(member),
+                Some(at) => self.timers.set(slot, at),
+                None => self.timers.clear(slot),
             }
         }
         if self.is_checked {
-            self.check(member);
+            self.check_member(slot);
         }
     }
 
-    fn handle_output(&mut self, member: usize, output: Output) {
+    fn handle_output(&mut self, slot: usize, output: Output) {
         match output {
-            Output::Datagram { to, bytes } => self.send(member, to, bytes),
+            Output::Datagram { to, bytes } => self.send_datagram(slot, to, bytes),
             Output::Ask { call, to, question } => {
-                let from = self.slots[member].id;
+                let from = self.hosts[slot].id;
                 let input = Box::new(Input::Asked { call, from, question });
-                match self.reachable_slot(member, to) {
-                    Some(recipient) if self.slots[recipient].id == from => {
-                        self.answer_request_to_own_id(member, call, to)
+                match self.reachable_slot(slot, to) {
+                    Some(recipient) if self.hosts[recipient].id == from => {
+                        self.answer_request_to_own_id(slot, call, to)
                     }
                     Some(recipient) => {
                         let at = self.now + self.random_latency() * 2;
-                        self.push(at, recipient, MemberEvent::Asked { requester: member, call, input });
+                        self.schedule(at, recipient, MemberEvent::Asked { requester: slot, call, input });
                     }
-                    None => self.fail_request(member, call),
+                    None => self.fail_request(slot, call),
                 }
             }
             Output::Answer { call, answer } => {
-                let Some(RemoteCall { requester, call }) = self.slots[member].incoming_calls.remove(&call)
+                let Some(RemoteCall { requester, call }) = self.hosts[slot].incoming_calls.remove(&call)
                 else {
                     return;
                 };
-                let input = Input::Answered { call, from: self.slots[member].id, answer };
-                if self.sides[member] == self.sides[requester] {
+                let input = Input::Answered { call, from: self.hosts[slot].id, answer };
+                if self.sides[slot] == self.sides[requester] {
                     let at = self.now + self.random_latency() * 2;
-                    self.push(at, requester, MemberEvent::Input(Box::new(input)));
+                    self.schedule(at, requester, MemberEvent::Input(Box::new(input)));
                 } else {
                     self.fail_request(requester, call);
                 }
             }
             Output::Resolve(name) => {
-                let dns_record = self.slots[member].dns_records.get(&name).cloned();
+                let dns_record = self.hosts[slot].dns_records.get(&name).cloned();
                 // A name without a record resolves only if it is an address.
                 let addresses = dns_record.unwrap_or_else(|| match name.as_str().parse() {
                     Ok(address) => vec![address],
@@ -631,16 +631,16 @@ impl World {
                 });
                 let at = self.now + self.random_latency();
                 let input = Box::new(Input::Resolved { name, addresses });
-                self.push(at, member, MemberEvent::Input(input));
+                self.schedule(at, slot, MemberEvent::Input(input));
             }
             Output::Event(event) => {
                 // The low byte marks a reported event in the trace.
-                self.mix_into_trace(to_u64(member) << 8 ^ 0xee);
+                self.mix_into_trace(to_u64(slot) << 8 ^ 0xee);
                 if VERBOSE.get() {
-                    println!("{:>14} node {}: {event:?}", self.now.as_nanos(), id_of(member));
+                    println!("{:>14} node {}: {event:?}", self.now.as_nanos(), id_of(slot));
                 }
                 if (self.event_filter)(&event) {
-                    self.reported_events.push(ReportedEvent { at: self.now, member, event });
+                    self.reported_events.push(ReportedEvent { at: self.now, member: slot, event });
                 }
             }
         }
@@ -649,28 +649,28 @@ impl World {
     /// Tells a requester, one protocol period from now, that its request has failed.
     fn fail_request(&mut self, requester: usize, call: CallId) {
         let at = self.now + self.setting.timing.period;
-        self.push(at, requester, MemberEvent::Input(Box::new(Input::Unanswered { call })));
+        self.schedule(at, requester, MemberEvent::Input(Box::new(Input::Unanswered { call })));
     }
 
     /// Returns the slot that is reached at an address, if there is a path.
     fn reachable_slot(&self, from: usize, to: Target) -> Option<usize> {
-        let recipient = *self.address_owners.get(slot_at(to.address)?)?;
+        let recipient = *self.address_owners.get(original_slot_at(to.address)?)?;
         let is_reachable =
             self.sides[from] == self.sides[recipient] && !self.cut_paths.contains(&(from, recipient));
         is_reachable.then_some(recipient)
     }
 
-    fn send(&mut self, member: usize, to: Target, mut bytes: Vec<u8>) {
+    fn send_datagram(&mut self, slot: usize, to: Target, mut bytes: Vec<u8>) {
         self.datagrams += 1;
-        self.mix_into_trace(self.now.as_nanos() ^ to_u64(member) << 40 ^ to_u64(bytes.len()));
-        let recipient = self.reachable_slot(member, to);
+        self.mix_into_trace(self.now.as_nanos() ^ to_u64(slot) << 40 ^ to_u64(bytes.len()));
+        let recipient = self.reachable_slot(slot, to);
         let is_lost = self.setting.loss_ppm > 0 && self.network_rng.chance(self.setting.loss_ppm, 1_000_000);
         let latency = self.random_latency();
         let fits_mtu = bytes.len() <= self.setting.datagram_bytes_max;
-        let from = self.slots[member].id;
+        let from = self.hosts[slot].id;
         let Some(recipient) = recipient else { return };
         // Members reject a connection with their own certificate.
-        let is_refused = self.slots[recipient].id == from;
+        let is_refused = self.hosts[recipient].id == from;
         if is_lost || !fits_mtu || is_refused {
             return;
         }
@@ -679,9 +679,9 @@ impl World {
         {
             return;
         }
-        if self.slots[recipient].swim.is_none() {
+        if self.hosts[recipient].swim.is_none() {
             if Kind::of_datagram(&bytes) == Some(Kind::Ping) {
-                self.pings_to_crashed.entry((recipient, member)).or_insert(self.now);
+                self.pings_to_crashed.entry((recipient, slot)).or_insert(self.now);
             }
             return;
         }
@@ -693,8 +693,8 @@ impl World {
                 self.has_corrupted_datagram = true;
             }
         }
-        let via = self.slots[member].address;
-        self.push(self.now + latency, recipient, MemberEvent::Datagram { from, via, bytes });
+        let via = self.hosts[slot].address;
+        self.schedule(self.now + latency, recipient, MemberEvent::Datagram { from, via, bytes });
     }
 
     /// Draws the latency of one datagram.

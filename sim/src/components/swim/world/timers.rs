@@ -13,7 +13,7 @@ const ARITY: usize = 4;
 #[derive(Clone, Copy)]
 struct Timer {
     due_ns: u64,
-    member: usize,
+    slot: usize,
 }
 
 /// The timers, ordered by their time in nanoseconds.
@@ -26,38 +26,38 @@ pub(super) struct Timers {
 
 impl Timers {
     /// Returns the time and the member of the next timer. The timer remains until it is reset or cleared.
-    pub(super) fn first(&self) -> Option<(u64, usize)> {
-        self.heap.first().map(|timer| (timer.due_ns, timer.member))
+    pub(super) fn earliest(&self) -> Option<(u64, usize)> {
+        self.heap.first().map(|timer| (timer.due_ns, timer.slot))
     }
 
     /// Returns the time of a member's timer.
-    pub(super) fn of(&self, member: usize) -> Option<u64> {
-        self.position_of(member).map(|position| self.heap[position].due_ns)
+    pub(super) fn due_ns_of(&self, slot: usize) -> Option<u64> {
+        self.position_of(slot).map(|position| self.heap[position].due_ns)
     }
 
     /// Returns the position of a member's timer in the heap, if it has a timer.
-    fn position_of(&self, member: usize) -> Option<usize> {
-        let position = *self.positions.get(member)?;
+    fn position_of(&self, slot: usize) -> Option<usize> {
+        let position = *self.positions.get(slot)?;
         (position != NO_POSITION).then_some(position)
     }
 
     /// Sets or resets the timer of a member.
-    pub(super) fn set(&mut self, member: usize, due_ns: u64) {
-        if self.positions.len() <= member {
-            self.positions.resize(member + 1, NO_POSITION);
+    pub(super) fn set(&mut self, slot: usize, due_ns: u64) {
+        if self.positions.len() <= slot {
+            self.positions.resize(slot + 1, NO_POSITION);
         }
-        if self.positions[member] == NO_POSITION {
-            self.positions[member] = self.heap.len();
-            self.heap.push(Timer { due_ns, member });
+        if self.positions[slot] == NO_POSITION {
+            self.positions[slot] = self.heap.len();
+            self.heap.push(Timer { due_ns, slot });
         }
-        self.heap[self.positions[member]].due_ns = due_ns;
-        self.sift(self.positions[member]);
+        self.heap[self.positions[slot]].due_ns = due_ns;
+        self.sift(self.positions[slot]);
     }
 
     /// Removes the timer of a member.
-    pub(super) fn clear(&mut self, member: usize) {
-        let Some(position) = self.position_of(member) else { return };
-        self.positions[member] = NO_POSITION;
+    pub(super) fn clear(&mut self, slot: usize) {
+        let Some(position) = self.position_of(slot) else { return };
+        self.positions[slot] = NO_POSITION;
         self.heap.swap_remove(position);
         if position < self.heap.len() {
             self.sift(position);
@@ -74,8 +74,9 @@ impl Timers {
         }
         loop {
             let first_child = position * ARITY + 1;
-            let end = (first_child + ARITY).min(self.heap.len());
-            let Some(earliest_child) = (first_child..end).min_by_key(|position| self.heap[*position].due_ns)
+            let children_end = (first_child + ARITY).min(self.heap.len());
+            let Some(earliest_child) =
+                (first_child..children_end).min_by_key(|position| self.heap[*position].due_ns)
             else {
                 break;
             };
@@ -90,7 +91,7 @@ impl Timers {
 
     fn place_at(&mut self, position: usize, timer: Timer) {
         self.heap[position] = timer;
-        self.positions[timer.member] = position;
+        self.positions[timer.slot] = position;
     }
 }
 
@@ -109,18 +110,18 @@ mod tests {
         let mut timers = Timers::default();
         let mut model = BTreeMap::new();
         for _ in 0..20_000 {
-            let member = to_usize(rng.below(60));
+            let slot = to_usize(rng.below(60));
             if rng.chance(1, 4) {
-                timers.clear(member);
-                model.remove(&member);
+                timers.clear(slot);
+                model.remove(&slot);
             } else {
                 let due_ns = rng.below(1000);
-                timers.set(member, due_ns);
-                model.insert(member, due_ns);
+                timers.set(slot, due_ns);
+                model.insert(slot, due_ns);
             }
-            assert_eq!(timers.first().map(|(due_ns, _)| due_ns), model.values().min().copied());
-            assert!(timers.first().is_none_or(|(due_ns, member)| model[&member] == due_ns));
-            assert_eq!(timers.of(member), model.get(&member).copied());
+            assert_eq!(timers.earliest().map(|(due_ns, _)| due_ns), model.values().min().copied());
+            assert!(timers.earliest().is_none_or(|(due_ns, slot)| model[&slot] == due_ns));
+            assert_eq!(timers.due_ns_of(slot), model.get(&slot).copied());
         }
     }
 }
