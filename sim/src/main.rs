@@ -16,7 +16,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use tracing_subscriber::EnvFilter;
 
+use crate::cli::Status;
 use crate::cli::worlds::World;
 
 /// Deterministic simulator for rivven clusters: injects faults and checks invariants, reproducibly from a seed.
@@ -55,7 +57,7 @@ enum Command {
     /// Test the simulator and the releases (for contributors).
     #[command(subcommand)]
     Dev(DevCommand),
-    // Earlier releases have these commands at the top level.
+    // For compatibility, the subcommands of `component` and `dev` also work at the top level.
     #[command(flatten)]
     TopLevelComponent(World),
     #[command(flatten)]
@@ -73,21 +75,20 @@ enum DevCommand {
 }
 
 fn main() -> ExitCode {
-    // Errors that nodes log under faults are expected. RUST_LOG=debug shows them.
-    let filter = tracing_subscriber::EnvFilter::try_from_default_env();
-    let filter = filter.unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("off"));
+    // Logging is off by default, because nodes are expected to log errors under faults. RUST_LOG=debug turns it on.
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("off"));
     tracing_subscriber::fmt()
         .with_writer(std::io::stderr)
         .with_env_filter(filter)
         .log_internal_errors(false)
         .init();
     if std::env::var_os("RUST_BACKTRACE").is_none() {
-        // A panic in a world is reported as a violation. Panics of redb on a damaged disk are contained.
+        // Print no panics. A run reports its panic as a violation, and the store catches those of redb on a damaged disk.
         std::panic::set_hook(Box::new(|_| {}));
     }
     match run(parse_command()) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::from(1),
+        Ok(Status::Passed) => ExitCode::SUCCESS,
+        Ok(Status::Failed) => ExitCode::from(1),
         Err(error) => {
             eprintln!("error: {error}");
             ExitCode::from(2)
@@ -95,18 +96,19 @@ fn main() -> ExitCode {
     }
 }
 
+/// Parses the command line. The default command is `sweep`.
 fn parse_command() -> Command {
-    let program = Arguments::command().mut_subcommands(|command| {
-        let is_grouped =
-            World::has_subcommand(command.get_name()) || DevCommand::has_subcommand(command.get_name());
-        command.hide(is_grouped)
+    // The help does not list the subcommands of `component` and `dev` at the top level.
+    let parser = Arguments::command().mut_subcommands(|subcommand| {
+        let name = subcommand.get_name();
+        let is_top_level_alias = World::has_subcommand(name) || DevCommand::has_subcommand(name);
+        subcommand.hide(is_top_level_alias)
     });
-    let arguments = Arguments::from_arg_matches(&program.get_matches()).unwrap_or_else(|error| error.exit());
+    let arguments = Arguments::from_arg_matches(&parser.get_matches()).unwrap_or_else(|error| error.exit());
     arguments.command.unwrap_or_else(|| Command::Sweep(cli::sweep::Arguments::parse_from(["sweep"])))
 }
 
-/// Runs a command. Returns whether it has found no violation.
-fn run(command: Command) -> Result<bool, String> {
+fn run(command: Command) -> Result<Status, String> {
     match command {
         Command::Run(arguments) => cli::run::run(arguments),
         Command::Replay(arguments) => cli::run::replay(arguments),
@@ -116,7 +118,7 @@ fn run(command: Command) -> Result<bool, String> {
         Command::Inevitable(arguments) => cli::inevitable::run(&arguments),
         Command::Merge(arguments) => cli::merge::run(&arguments),
         Command::Component(world) | Command::TopLevelComponent(world) => cli::worlds::run(world),
-        Command::Dev(command) | Command::TopLevelDev(command) => match command {
+        Command::Dev(subcommand) | Command::TopLevelDev(subcommand) => match subcommand {
             DevCommand::Hunt(arguments) => cli::hunt::run(&arguments),
             DevCommand::Mutants(arguments) => cli::mutants::run(&arguments),
             DevCommand::Releases(arguments) => cli::releases::run(&arguments),

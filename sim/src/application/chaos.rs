@@ -19,11 +19,19 @@ use crate::kit::report::Lane;
 /// Time in milliseconds after which a period draws no more faults: a week.
 const PERIOD_MAX_MS: u64 = 7 * 24 * 3_600_000;
 
+/// Where the random faults of a run come from.
+#[derive(Clone, Copy)]
+pub(super) enum FaultSource {
+    /// They are drawn from the seed, and added to the plan.
+    Generator,
+    /// They are taken from a given plan.
+    Plan,
+}
+
 /// The random faults of a run. Each call of `random_faults` is one [`Period`].
 pub(super) struct Chaos {
     context: Arc<Context>,
-    /// Whether the faults are drawn, and not taken from a given plan.
-    generates_faults: bool,
+    fault_source: FaultSource,
     /// Limit of the time with random faults in one run, in milliseconds.
     fault_time_max_ms: u64,
     /// Plan time at which the next period begins.
@@ -47,10 +55,10 @@ struct Period {
 }
 
 impl Chaos {
-    pub(super) fn new(context: Arc<Context>, generates_faults: bool, fault_time_max_ms: u64) -> Chaos {
+    pub(super) fn new(context: Arc<Context>, fault_source: FaultSource, fault_time_max_ms: u64) -> Chaos {
         Chaos {
             context,
-            generates_faults,
+            fault_source,
             fault_time_max_ms,
             next_period_begins_at: 0,
             last_period_id: 0,
@@ -70,9 +78,12 @@ impl Chaos {
         let plan_range = self.next_period_begins_at..self.next_period_begins_at + length_ms;
         self.next_period_begins_at = plan_range.end;
         self.last_period_id += 1;
-        let generator = self
-            .generates_faults
-            .then(|| FaultGenerator::new(site.seed.stream("faults", plan_range.start), &plan_range));
+        let generator = match self.fault_source {
+            FaultSource::Generator => {
+                Some(FaultGenerator::new(site.seed.stream("faults", plan_range.start), &plan_range))
+            }
+            FaultSource::Plan => None,
+        };
         let mut period = Period {
             id: self.last_period_id,
             started_at: journal.now(),

@@ -8,7 +8,7 @@ use super::explanation::{DETERMINISM_RUNS, Explanation, Nondeterminism};
 use super::invocation::{Invocation, PLAN_VARIABLE, SEED_VARIABLE, shell_quote};
 use super::journal::{Cause, Outcome, RunFailure};
 use super::log::format_seconds;
-use super::plan::{FIRST_SCRIPTED_ID, OPEN_ENDED, Plan};
+use super::plan::{OPEN_ENDED, Plan, is_scripted};
 use super::summary::Summary;
 use crate::kit::faults::Window;
 use crate::kit::report::{Caption, Verdict, html};
@@ -199,8 +199,7 @@ pub(super) fn describe_file(saved: &io::Result<PathBuf>) -> String {
 fn describe_fault(plan: &Plan, window: &Window) -> String {
     let start = format_seconds(window.begins);
     let end = if window.ends == OPEN_ENDED { "the end".to_owned() } else { format_seconds(window.ends) };
-    let is_scripted = window.id >= FIRST_SCRIPTED_ID;
-    let suffix = if is_scripted { " (scripted)" } else { "" };
+    let suffix = if is_scripted(window) { " (scripted)" } else { "" };
     format!("{start:>10} to {end:>9}  {}{suffix}", plan.describe_fault(&window.fault))
 }
 

@@ -1,4 +1,4 @@
-//! The random faults of a run, and their file.
+//! [`Plan`]: the random faults of a run, and the JSON file that stores them.
 //!
 //! The times in a plan count only while [`World::random_faults`](super::World::random_faults) runs. So the plan does not depend
 //! on how long the scripted parts of a test take, and it stays valid when shrinking changes them.
@@ -14,10 +14,10 @@ use crate::kit::search::shrink::Shrink;
 
 /// Version of the file format.
 const FORMAT_VERSION: u64 = 1;
-/// IDs from this one on belong to scripted faults.
+/// The lowest ID of a scripted fault, which the test asks for explicitly. Random faults have lower IDs.
 pub(super) const FIRST_SCRIPTED_ID: u64 = 1_000_000_000;
 
-/// The end of a fault that lasts until the test ends it.
+/// The end time of a fault that lasts until the test ends it.
 pub(super) const OPEN_ENDED: u64 = u64::MAX;
 
 /// The faults that stop a process or cut it off. Most bugs of applications need one, so most faults are of these kinds.
@@ -65,16 +65,18 @@ pub(super) const SECONDARY_KINDS: [FaultKind; 15] = {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Plan {
+    /// Version of the file format.
     format: u64,
     pub(super) seed: u64,
     /// Number of the hosts that the simulation was created with.
     hosts: u64,
-    /// Names of the further hosts, which the test has added.
+    /// Names of the hosts that the test has added, in the order of their IDs, which begin at `hosts + 1`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     added_hosts: Vec<String>,
-    /// Number of changes that a node keeps for watches during the random faults. `None` for the limit of production.
+    /// Maximum number of changes that a node keeps for watches during the random faults. `None` keeps the default limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) history: Option<NonZeroU16>,
+    /// Each fault with its ID, its start and its end.
     pub(super) faults: Vec<Window>,
 }
 
@@ -105,6 +107,7 @@ impl Plan {
 
     /// Parses the plan of a simulation with this number of hosts, and warns of unknown fields in its faults.
     pub(super) fn parse(text: &str, host_count: u64) -> Result<Plan, PlanError> {
+        // The version is read first, because a file of another version may have other fields.
         #[derive(Deserialize)]
         struct Header {
             format: u64,
@@ -119,12 +122,13 @@ impl Plan {
         if plan.hosts != host_count {
             return Err(PlanError::Hosts { found: plan.hosts, expected: host_count });
         }
+        let total_host_count = host_count + to_u64(plan.added_hosts.len());
         for (index, window) in plan.faults.iter().enumerate() {
             let is_duplicate = plan.faults[..index].iter().any(|earlier| earlier.id == window.id);
             let problem = if is_duplicate {
                 Some("has the ID of another one".to_owned())
             } else {
-                describe_invalid_fault(window, host_count + to_u64(plan.added_hosts.len()))
+                describe_invalid_fault(window, total_host_count)
             };
             if let Some(problem) = problem {
                 return Err(PlanError::Fault { id: window.id, problem });
@@ -136,7 +140,7 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Returns a plan with the paths of the fields that it ignores.
+    /// Returns the plan, and the paths of the JSON fields that were ignored.
     fn deserialize_with_unknown_fields(text: &str) -> Result<(Plan, Vec<String>), serde_json::Error> {
         let mut json = serde_json::Deserializer::from_str(text);
         let mut unknown_fields = Vec::new();
@@ -149,7 +153,7 @@ impl Plan {
         serde_json::to_string_pretty(self).expect("a plan consists of numbers and names") + "\n"
     }
 
-    /// Records the name of a host that the test has added.
+    /// Records the name of a host that the test has added. It replaces the name that a replayed plan has for that host.
     pub(super) fn record_host_name(&mut self, host: u64, name: &str) {
         let first_added_host = self.hosts + 1;
         let index = to_usize(host - first_added_host);
@@ -172,45 +176,57 @@ impl Plan {
         }
     }
 
-    /// Names a lane, for a column of the log.
+    /// Returns the label of a lane in the log. The program of an added host is labelled with the name of that host.
     pub(super) fn lane_label(&self, lane: Lane) -> String {
-        let name = if let Lane::Application(host) = lane { self.added_host_name(host) } else { None };
-        name.map_or_else(|| lane.to_string(), str::to_owned)
+        if let Lane::Application(host) = lane
+            && let Some(name) = self.added_host_name(host)
+        {
+            return name.to_owned();
+        }
+        lane.to_string()
     }
 
-    /// Describes a fault, with the names of the added hosts among its nodes.
+    /// Describes a fault. Its `Display` calls every host a node, so this puts in the names of the added hosts.
     pub(super) fn describe_fault(&self, fault: &Fault) -> String {
         // The trailing space makes sure that a delimiter follows each number, so that "node 1" does not match "node 12".
         let mut text = format!("{fault} ");
         let mut legend = String::new();
         for host in fault.nodes() {
             let Some(name) = self.added_host_name(host) else { continue };
-            // Replace "node 4" with the name of that host. If the text has the number only in a list, explain it at the end.
-            let replacements =
-                [' ', ','].map(|delimiter| (format!("node {host}{delimiter}"), format!("{name}{delimiter}")));
-            match replacements.iter().find(|(by_number, _)| text.contains(by_number)) {
-                Some((by_number, by_name)) => text = text.replacen(by_number, by_name, 1),
+            let numbered = |delimiter: char| format!("node {host}{delimiter}");
+            match [' ', ','].into_iter().find(|delimiter| text.contains(&numbered(*delimiter))) {
+                Some(delimiter) => {
+                    text = text.replacen(&numbered(delimiter), &format!("{name}{delimiter}"), 1)
+                }
+                // The number occurs only in a list of nodes, so it is explained at the end.
                 None => legend += &format!("; {host} is {name}"),
             }
         }
         format!("{}{legend}", text.trim_end())
     }
 
-    /// Describes the lowered history for watches, if the plan has one.
+    /// Describes the limit of the changes that are kept for watches, if the plan sets one.
     pub(super) fn describe_history_limit(&self) -> Option<String> {
-        self.history.map(|changes| format!("watches fall behind after {changes} changes"))
+        self.history.map(|change_count| format!("watches fall behind after {change_count} changes"))
     }
 
     fn added_host_name(&self, host: u64) -> Option<&str> {
         let first_added_host = self.hosts + 1;
-        let index = host.checked_sub(first_added_host)?;
-        self.added_hosts.get(to_usize(index)).map(String::as_str)
+        if host < first_added_host {
+            return None;
+        }
+        self.added_hosts.get(to_usize(host - first_added_host)).map(String::as_str)
     }
+}
+
+/// Checks whether the test has asked for a fault explicitly. All other faults are random.
+pub(super) fn is_scripted(window: &Window) -> bool {
+    window.id >= FIRST_SCRIPTED_ID
 }
 
 /// Describes why a fault is invalid in a simulation with this number of hosts, if it is.
 fn describe_invalid_fault(window: &Window, host_count: u64) -> Option<String> {
-    let Window { id, begins, ends, fault } = window;
+    let Window { begins, ends, fault, .. } = window;
     let kind = fault.kind();
     if !PRIMARY_KINDS.contains(&kind) && !SECONDARY_KINDS.contains(&kind) {
         return Some(format!("is of the kind {kind}, which is not simulated for applications"));
@@ -221,15 +237,14 @@ fn describe_invalid_fault(window: &Window, host_count: u64) -> Option<String> {
     if ends < begins {
         return Some("ends before it begins".to_owned());
     }
-    if !fault.has_sound_sizes() || *id >= FIRST_SCRIPTED_ID {
+    if !fault.has_sound_sizes() || is_scripted(window) {
         return Some("has a number that is out of range".to_owned());
     }
     None
 }
 
 impl Shrink for Plan {
-    const REDUCTIONS: &'static [fn(&Plan) -> Option<Plan>] =
-        &[|plan| Some(Plan { history: None, ..plan.clone() })];
+    const REDUCTIONS: &'static [fn(&Plan) -> Option<Plan>] = &[without_history_limit];
 
     fn faults(&self) -> &[Window] {
         &self.faults
@@ -238,6 +253,10 @@ impl Shrink for Plan {
     fn faults_mut(&mut self) -> &mut Vec<Window> {
         &mut self.faults
     }
+}
+
+fn without_history_limit(plan: &Plan) -> Option<Plan> {
+    Some(Plan { history: None, ..plan.clone() })
 }
 
 #[cfg(test)]
@@ -268,10 +287,8 @@ mod tests {
     #[test]
     fn unknown_fields_of_a_fault_are_named() {
         let text = r#"{ "format": 1, "seed": 7, "hosts": 3, "faults": [{ "id": 2, "begins": 10, "ends": 20, "end": 30, "fault": { "pause": { "node": 3, "nodes": [1] } } }] }"#;
-        assert_eq!(
-            Plan::deserialize_with_unknown_fields(text).unwrap().1,
-            ["faults.0.end", "faults.0.fault.nodes"]
-        );
+        let (_, unknown_fields) = Plan::deserialize_with_unknown_fields(text).unwrap();
+        assert_eq!(unknown_fields, ["faults.0.end", "faults.0.fault.nodes"]);
         assert!(Plan::parse(text, 3).is_ok());
     }
 }

@@ -17,27 +17,28 @@ use super::context::Context;
 use super::journal::{Cause, Journal};
 use crate::kit::report::Lane;
 
-/// The `main` function of a process.
+/// The future of the `main` function of a process.
 pub(super) type MainFuture = Pin<Box<dyn Future<Output = Result<(), Box<dyn Error>>>>>;
 
 /// How `main` has returned.
 pub(super) enum Exit {
     Success,
-    /// An error, with its sources.
+    /// The message of the error, followed by those of its sources.
     Error(String),
 }
 
 pub(super) struct Process {
+    /// Identifies the process in the journal and the timeline.
     lane: Lane,
     journal: Arc<Journal>,
     runtime: Runtime,
     tasks: LocalSet,
-    main: JoinHandle<()>,
-    /// Set by `main` when it returns.
+    main_task: JoinHandle<()>,
+    /// Set by the main task when `main` returns.
     exit: Rc<Cell<Option<Exit>>>,
     /// Simulated time of the start, in milliseconds.
-    started_at: u64,
-    /// What the clock of the runtime showed at the start.
+    started_at_ms: u64,
+    /// The same time on the clock of the runtime.
     runtime_started_at: Instant,
 }
 
@@ -52,40 +53,42 @@ impl Process {
         let runtime = builder.build().expect("a runtime without IO needs nothing from the system");
         let tasks = LocalSet::new();
         let exit = Rc::new(Cell::new(None));
-        let (runtime_started_at, main) = {
+        let (runtime_started_at, main_task) = {
             let _guard = runtime.enter();
             let exit = Rc::clone(&exit);
-            let main = async move {
+            let run_main = async move {
                 let result = match main.await {
                     Ok(()) => Exit::Success,
                     Err(error) => Exit::Error(describe_error_chain(&*error)),
                 };
                 exit.set(Some(result));
             };
-            (Instant::now(), tasks.spawn_local(main))
+            (Instant::now(), tasks.spawn_local(run_main))
         };
         Process {
             lane,
             journal: Arc::clone(journal),
             runtime,
             tasks,
-            main,
+            main_task,
             exit,
-            started_at: journal.now(),
+            started_at_ms: journal.now(),
             runtime_started_at,
         }
     }
 
-    /// Runs the tasks at the time `now`, until all of them wait. Returns how `main` has ended, if it has.
-    pub(super) fn step(&self, now: u64) -> Option<Exit> {
-        let step_start = self.runtime_started_at + Duration::from_millis(now - self.started_at);
+    /// Runs the tasks at the simulated time `now_ms`, until all of them wait. Returns how `main` has ended, if it has.
+    pub(super) fn step(&self, now_ms: u64) -> Option<Exit> {
+        let step_start = self.runtime_started_at + Duration::from_millis(now_ms - self.started_at_ms);
         let step_end = step_start + Duration::from_millis(1);
         let run_one_millisecond = async {
-            let paused_for = step_start.saturating_duration_since(Instant::now());
-            if !paused_for.is_zero() {
-                advance(paused_for).await;
+            // The clock of the runtime lags behind if a pause fault has kept the process from running.
+            let clock_lag = step_start.saturating_duration_since(Instant::now());
+            if !clock_lag.is_zero() {
+                advance(clock_lag).await;
             }
-            // tokio advances a paused clock when no task can run. The tasks that then wake up run in the next step.
+            // When no task can run, tokio advances its clock to `step_end`. The tasks that then wake up run in the next step.
+            // A crash ends the step early.
             tokio::select! {
                 biased;
                 () = sleep_until(step_end) => {}
@@ -95,6 +98,7 @@ impl Process {
         };
         let stopped_at =
             self.journal.step(self.lane, || self.runtime.block_on(self.tasks.run_until(run_one_millisecond)));
+        // A step that a crash has interrupted also stops at another time, but then the journal ignores failures.
         if stopped_at != step_end {
             let text = format!(
                 "{} has called `advance` or `resume` of tokio's clock; use `sleep` to let simulated time pass",
@@ -103,8 +107,9 @@ impl Process {
             self.journal.fail(Cause::Clock, text);
         }
         let exit = self.exit.take();
-        if exit.is_none() && self.main.is_finished() {
-            // The panic hook has reported this already, unless it was `resume_unwind`.
+        let has_main_panicked = exit.is_none() && self.main_task.is_finished();
+        if has_main_panicked {
+            // The panic hook has already reported the panic with its location, unless it came from `resume_unwind`.
             self.journal
                 .fail(Cause::UNLOCATED_PANIC, format!("{} panicked", self.journal.name_of(self.lane)));
         }
@@ -135,11 +140,15 @@ fn seed_runtime(builder: &mut Builder, seed: Seed) {
 #[cfg(not(tokio_unstable))]
 fn seed_runtime(_builder: &mut Builder, _seed: Seed) {}
 
+/// Joins the messages of an error and its sources. A message that the text already contains is not repeated.
 fn describe_error_chain(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
-    for source in core::iter::successors(error.source(), |error| (*error).source()).map(ToString::to_string) {
-        if !text.contains(&source) {
-            text = format!("{text}: {source}");
+    let mut next_source = error.source();
+    while let Some(source) = next_source {
+        next_source = source.source();
+        let message = source.to_string();
+        if !text.contains(&message) {
+            text = format!("{text}: {message}");
         }
     }
     text

@@ -24,11 +24,14 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The model may be dropped only after the run, so an assertion in its destructor cannot fail the test.
 ///
 /// Clones refer to the same model.
-pub struct Resource<T>(Arc<Shared<T>>);
+pub struct Resource<T> {
+    shared: Arc<Shared<T>>,
+}
 
 struct Shared<T> {
     name: &'static str,
     model: Mutex<T>,
+    /// Wakes the callers of [`Resource::wait_for`] after each change of the model.
     change_notify: Notify,
     context: Arc<Context>,
 }
@@ -50,7 +53,8 @@ impl From<NoAnswer> for std::io::Error {
 
 impl<T: Send + 'static> Resource<T> {
     pub(super) fn new(name: &'static str, model: T, context: Arc<Context>) -> Resource<T> {
-        Resource(Arc::new(Shared { name, model: Mutex::new(model), change_notify: Notify::new(), context }))
+        let shared = Shared { name, model: Mutex::new(model), change_notify: Notify::new(), context };
+        Resource { shared: Arc::new(shared) }
     }
 
     /// Sends a function over the network, runs it on the model, and returns its result.
@@ -77,23 +81,23 @@ impl<T: Send + 'static> Resource<T> {
             if let Ok(Ok(result)) = timeout_at(deadline, resource.start_call(call, location)).await {
                 return Ok(result);
             }
-            // The caller must not learn earlier that a message is lost.
+            // A real caller cannot know that a message is lost, so it waits for the whole timeout.
             sleep_until(deadline).await;
-            resource.0.context.journal.update_tally(|tally| tally.unanswered_call_count += 1);
-            Err(NoAnswer { resource: resource.0.name })
+            resource.shared.context.journal.update_tally(|tally| tally.unanswered_call_count += 1);
+            Err(NoAnswer { resource: resource.shared.name })
         }
     }
 
     /// Reads the model.
     pub fn inspect<R>(&self, read: impl FnOnce(&T) -> R) -> R {
-        read(&lock(&self.0.model))
+        read(&lock(&self.shared.model))
     }
 
     /// Changes the model at once. A program can use this to record for the test what it has seen.
     pub fn update<R>(&self, change: impl FnOnce(&mut T) -> R) -> R {
-        self.0.context.journal.unwind_if_interrupted();
-        let result = change(&mut lock(&self.0.model));
-        self.0.change_notify.notify_waiters();
+        self.shared.context.journal.unwind_if_interrupted();
+        let result = change(&mut lock(&self.shared.model));
+        self.shared.change_notify.notify_waiters();
         result
     }
 
@@ -104,11 +108,12 @@ impl<T: Send + 'static> Resource<T> {
     pub fn wait_for<R>(&self, mut find: impl FnMut(&T) -> Option<R>) -> impl Future<Output = R> {
         let location = Location::caller();
         async move {
-            let journal = &self.0.context.journal;
+            let journal = &self.shared.context.journal;
             let is_called_by_test = journal.live_actor() == Some(Lane::Test);
+            // If the test misses its deadline, the failure names the places at which it waits.
             let _wait_guard = is_called_by_test.then(|| journal.track_wait(location));
             loop {
-                let next_change = self.0.change_notify.notified();
+                let next_change = self.shared.change_notify.notified();
                 match self.inspect(&mut find) {
                     Some(value) => return value,
                     None => next_change.await,
@@ -117,6 +122,7 @@ impl<T: Send + 'static> Resource<T> {
         }
     }
 
+    /// Sends `function` to the model. The returned channel gets the answer, or closes if the call or the answer is lost.
     fn start_call<R>(
         &self,
         function: impl FnOnce(&mut T) -> R + Send + 'static,
@@ -125,7 +131,7 @@ impl<T: Send + 'static> Resource<T> {
     where
         R: Debug + Send + 'static,
     {
-        let Shared { name, context, .. } = &*self.0;
+        let Shared { name, context, .. } = &*self.shared;
         let Context { journal, messages, .. } = &**context;
         let (answer_sender, answer_receiver) = oneshot::channel();
         // A process that has crashed sends nothing.
@@ -140,18 +146,23 @@ impl<T: Send + 'static> Resource<T> {
         );
         let resource = self.clone();
         let run_on_model = move || {
-            let Context { journal, messages, .. } = &*resource.0.context;
+            let Context { journal, messages, .. } = &*resource.shared.context;
+            // The call is logged before it runs, so that the log shows it even if it panics.
             let log_line = journal.log_event(resource_lane, arrival_text);
             let result = resource.update(function);
             let result_text = brief(&result);
             if let Some(log_line) = log_line {
                 journal.append_to_line(log_line, &format!(": {result_text}"));
             }
+            let deliver_answer = move || {
+                // The caller may have stopped waiting.
+                let _ = answer_sender.send(result);
+            };
             messages.send_call(
                 resource_lane,
                 caller,
                 format!("answer: {result_text}"),
-                Box::new(move || drop(answer_sender.send(result))),
+                Box::new(deliver_answer),
             );
         };
         messages.send_call(
@@ -166,12 +177,12 @@ impl<T: Send + 'static> Resource<T> {
 
 impl<T> Clone for Resource<T> {
     fn clone(&self) -> Resource<T> {
-        Resource(Arc::clone(&self.0))
+        Resource { shared: Arc::clone(&self.shared) }
     }
 }
 
 impl<T> Debug for Resource<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Resource").field("name", &self.0.name).finish_non_exhaustive()
+        f.debug_struct("Resource").field("name", &self.shared.name).finish_non_exhaustive()
     }
 }

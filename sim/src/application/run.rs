@@ -1,10 +1,11 @@
-//! Starts a run on a thread of its own, and watches it.
+//! Starts a run on a thread of its own. The calling thread is its watchdog, which fails a run that hangs.
 
 use core::time::Duration;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 
+use super::chaos::FaultSource;
 use super::events::collect_events;
 use super::hooks::route_panics_to;
 use super::journal::{Cause, Journal, Outcome};
@@ -13,24 +14,17 @@ use super::scheduler::{Scheduler, TestFn};
 use super::settings::Settings;
 use crate::kit::runtime::panics::caught;
 
-/// Size of the stack of a run. The state machine and futures without optimization share it.
+/// Stack size of the thread of a run. It is large because the futures of an unoptimized build are.
 const STACK_BYTES: usize = 64 * 1024 * 1024;
 /// Number of checks without progress after which the watchdog gives up.
 ///
 /// A single timeout would also expire while the computer is suspended.
 const IDLE_CHECKS_MAX: u32 = 20;
 
-/// The end time of a run that lasts until its test has ended.
+/// The value of `until_ms` for a run that lasts until its test has ended.
 pub(super) const NO_TIME_LIMIT: u64 = u64::MAX;
 
-/// Where the random faults of a run come from.
-#[derive(Clone, Copy)]
-enum FaultSource {
-    Generator,
-    Plan,
-}
-
-/// A test with its settings.
+/// Runs a test with its settings, for one seed or plan at a time.
 pub(super) struct Runner {
     pub(super) settings: Settings,
     pub(super) test: TestFn,
@@ -47,12 +41,13 @@ impl Runner {
         self.run(plan.clone(), FaultSource::Plan, until_ms)
     }
 
-    /// Repeats a run if it may have initialized lazy statics of the program, and returns the outcome that counts.
+    /// Repeats a run if it may have been cold, which means that it has initialized lazy statics of the program.
     ///
-    /// The run that initializes one may create a `HashMap` for it, which changes the keys of all later ones. So with a seeded
-    /// standard library, `first_run` counts only if it fails and the next one does not.
+    /// A lazy static may create a `HashMap`, which changes the hash keys of all later maps. With a seeded standard library,
+    /// a cold run can therefore differ from all others. So this returns the second outcome, unless only the first run has failed.
     pub(super) fn rerun_if_cold(&self, first_run: Outcome, run_again: impl FnOnce() -> Outcome) -> Outcome {
-        if !self.settings.has_seeded_std() || first_run.cause() == Some(&Cause::Watchdog) {
+        let has_hung = first_run.cause() == Some(&Cause::Watchdog);
+        if !self.settings.has_seeded_std() || has_hung {
             return first_run;
         }
         let second_run = run_again();
@@ -60,7 +55,6 @@ impl Runner {
     }
 
     fn run(&self, plan: Plan, fault_source: FaultSource, until_ms: u64) -> Outcome {
-        let generates_faults = matches!(fault_source, FaultSource::Generator);
         let thread_builder =
             thread::Builder::new().name(format!("seed {}", plan.seed)).stack_size(STACK_BYTES);
         let journal = Arc::new(Journal::new(plan, &self.settings.situations));
@@ -70,18 +64,19 @@ impl Runner {
         let thread_journal = Arc::clone(&journal);
         let thread_main = move || {
             route_panics_to(&thread_journal);
-            let _events = collect_events();
+            let _tracing_guard = collect_events();
+            // The scheduler lives outside of the closure, so that it can be torn down after a panic.
             let mut scheduler = None;
-            // `Scheduler::new` panics if the configuration is invalid.
             let run_scheduler = || {
+                // This panics if the configuration is invalid.
                 let new_scheduler =
-                    Scheduler::new(&settings, &test, Arc::clone(&thread_journal), generates_faults);
-                // It is stored outside of the closure, so that it can be torn down after a panic.
+                    Scheduler::new(&settings, &test, Arc::clone(&thread_journal), fault_source);
                 scheduler.insert(new_scheduler).run(until_ms);
             };
             if let Err(text) = caught(run_scheduler) {
                 thread_journal.fail(Cause::UNLOCATED_PANIC, format!("a panic:\n{text}"));
             }
+            // If the watchdog has given up, it has taken the outcome itself.
             if let Some(outcome) = thread_journal.take_outcome() {
                 let _ = outcome_sender.send(outcome);
             }
@@ -102,6 +97,7 @@ fn run_watchdog(journal: &Journal, outcome_receiver: &Receiver<Outcome>, timeout
     let mut idle_checks = 0;
     while idle_checks < IDLE_CHECKS_MAX {
         match outcome_receiver.recv_timeout(timeout / IDLE_CHECKS_MAX) {
+            // Keep waiting until the thread has torn down the run, which closes the channel.
             Ok(final_outcome) => outcome = Some(final_outcome),
             Err(RecvTimeoutError::Timeout) => {
                 let step_count = journal.step_count();
@@ -114,9 +110,10 @@ fn run_watchdog(journal: &Journal, outcome_receiver: &Receiver<Outcome>, timeout
     if let Some(outcome) = outcome {
         return outcome;
     }
-    let actor_name = journal
-        .live_actor()
-        .map_or_else(|| "a destructor".to_owned(), |actor| format!("a task of {}", journal.name_of(actor)));
+    let actor_name = match journal.live_actor() {
+        Some(actor) => format!("a task of {}", journal.name_of(actor)),
+        None => "a destructor".to_owned(),
+    };
     let text = format!(
         "{actor_name} has kept simulated time from advancing for {timeout:?} of real time.\n\
          Either it blocks its thread, or it loops without waiting for a timer or the network; `yield_now` is not enough.\n\
@@ -125,6 +122,7 @@ fn run_watchdog(journal: &Journal, outcome_receiver: &Receiver<Outcome>, timeout
          If it only computes for that long, raise `Simulation::watchdog`."
     );
     journal.fail(Cause::Watchdog, text);
+    // The thread of the run may have taken the outcome in the meantime, and then sends it.
     journal
         .take_outcome()
         .or_else(|| outcome_receiver.recv().ok())

@@ -2,22 +2,23 @@
 
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::plan::FIRST_SCRIPTED_ID;
+use super::plan::{FIRST_SCRIPTED_ID, is_scripted};
 use crate::kit::faults::{Fault, Window};
 
-/// Longest time for which a random pause waits for a call of a resource, or a write to a stream.
+/// Longest time by which a random pause is postponed. See [`Schedule::is_paused`].
 pub(super) const PAUSE_DELAY_MAX_MS: u64 = 1500;
 
+/// Tracks which faults are active. A [`Window`] is a fault with its ID, its start and its end.
 #[derive(Default)]
 pub(super) struct Schedule {
-    /// By start and ID.
+    /// The faults that have not begun, ordered by their start time and then by their ID.
     upcoming: SortedMap<(u64, u64), Window>,
     active: Vec<Window>,
     /// Number of scripted faults so far.
     scripted_count: u64,
 }
 
-/// The beginning or the end of a fault.
+/// The start or the end of a fault.
 pub(super) struct FaultChange {
     pub(super) window: Window,
     pub(super) is_start: bool,
@@ -28,21 +29,23 @@ impl Schedule {
         self.upcoming.insert((window.begins, window.id), window);
     }
 
-    /// Adds a scripted fault. One that `ends` at [`OPEN_ENDED`](super::plan::OPEN_ENDED) lasts until it is [ended](Self::end_faults).
+    /// Adds a fault that the test asks for. `ends` may be [`OPEN_ENDED`](super::plan::OPEN_ENDED).
     pub(super) fn add_scripted(&mut self, begins: u64, ends: u64, fault: Fault) {
         self.add(Window { id: FIRST_SCRIPTED_ID + self.scripted_count, begins, ends, fault });
         self.scripted_count += 1;
     }
 
-    /// Ends the chosen faults at `now`. Those that begin later are dropped.
-    pub(super) fn end_faults(&mut self, now: u64, should_end: impl Fn(&Window) -> bool) {
-        self.upcoming.retain(|_, window| window.begins <= now || !should_end(window));
-        for window in self.upcoming.values_mut().chain(&mut self.active).filter(|window| should_end(window)) {
-            window.ends = window.ends.min(now);
+    /// Makes the faults that `should_end` selects end by the time `end_at`. Those that would begin later are dropped.
+    pub(super) fn end_faults(&mut self, end_at: u64, should_end: impl Fn(&Window) -> bool) {
+        self.upcoming.retain(|_, window| window.begins <= end_at || !should_end(window));
+        for window in self.upcoming.values_mut().chain(&mut self.active) {
+            if should_end(window) {
+                window.ends = window.ends.min(end_at);
+            }
         }
     }
 
-    /// Returns the next fault that begins or ends by `now`.
+    /// Applies and returns the next start or end of a fault that is due at `now`. Ends come first.
     pub(super) fn pop_due_change(&mut self, now: u64) -> Option<FaultChange> {
         if let Some(index) = self.active.iter().position(|window| window.ends <= now) {
             return Some(FaultChange { window: self.active.remove(index), is_start: false });
@@ -56,24 +59,25 @@ impl Schedule {
         &self.active
     }
 
-    /// Returns the pauses of a host that have begun.
+    /// Returns the active pause faults of a host, including those that have not taken effect yet.
     pub(super) fn active_pauses(&self, host: u64) -> impl Iterator<Item = &Window> {
         self.active.iter().filter(move |window| window.fault == Fault::Pause { node: host })
     }
 
-    /// Checks whether a host gets no step at `now`.
+    /// Checks whether a pause keeps the process of a host from running at `now`.
     ///
-    /// A pause does the most harm after a process has checked its lock, and before its call has left. So a random one waits until
-    /// the host `has_held_message`, but not for long.
+    /// A pause does the most harm after a process has checked its lock, and before its request has left. So a random pause takes
+    /// effect when it holds back a message of the process (`has_held_message`), or at the latest after a quarter of its length or
+    /// [`PAUSE_DELAY_MAX_MS`]. A scripted pause takes effect at once.
     pub(super) fn is_paused(&self, host: u64, now: u64, has_held_message: bool) -> bool {
         self.active_pauses(host).any(|pause| {
-            let delay_max_ms = PAUSE_DELAY_MAX_MS.min((pause.ends - pause.begins) / 4);
-            let is_scripted = pause.id >= FIRST_SCRIPTED_ID;
-            has_held_message || is_scripted || now >= pause.begins + delay_max_ms
+            let length_ms = pause.ends - pause.begins;
+            let delay_max_ms = PAUSE_DELAY_MAX_MS.min(length_ms / 4);
+            has_held_message || is_scripted(pause) || now >= pause.begins + delay_max_ms
         })
     }
 
-    /// Checks whether a host has no power.
+    /// Checks whether a host has no power. Every crash cuts the power, except for a restart.
     pub(super) fn is_powered_off(&self, host: u64) -> bool {
         let cuts_power =
             |fault: &Fault| crashed_host(fault) == Some(host) && !matches!(fault, Fault::Restart { .. });

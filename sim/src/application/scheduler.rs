@@ -6,12 +6,12 @@ use std::sync::Arc;
 use rivven_cluster::primitives::{lock, to_u64, to_usize};
 use rivven_cluster::rng::Seed;
 
-use super::chaos::Chaos;
+use super::chaos::{Chaos, FaultSource};
 use super::context::Context;
 use super::journal::{Cause, Journal, TEST_HOST};
 use super::log::format_seconds;
 use super::messages::HostState;
-use super::plan::FIRST_SCRIPTED_ID;
+use super::plan::is_scripted;
 use super::process::{Exit, MainFuture, Process};
 use super::schedule::{FaultChange, crashed_host};
 use super::settings::{Settings, ip_address, to_millis};
@@ -26,10 +26,10 @@ use crate::kit::report::Lane;
 use crate::kit::rule::Rule;
 use crate::kit::runtime::MILLISECOND;
 
-/// Longest time for which a random crash waits for a change of a file, in milliseconds.
+/// Longest time by which a random crash is postponed, so that it can interrupt a change of a file.
 const CRASH_DELAY_MAX_MS: u64 = 2000;
 
-/// Creates the `main` of the test.
+/// Creates the main future of the test.
 pub(super) type TestFn = Arc<dyn Fn(World) -> MainFuture + Send + Sync>;
 
 pub(super) struct Scheduler {
@@ -37,8 +37,7 @@ pub(super) struct Scheduler {
     context: Arc<Context>,
     journal: Arc<Journal>,
     world: World,
-    /// The process that runs the test.
-    test: Process,
+    test_process: Process,
     /// One for each host, from host 1 on.
     supervisors: Vec<Supervisor>,
     /// Time in which the test must end, in milliseconds. The time of its random faults does not count.
@@ -48,17 +47,18 @@ pub(super) struct Scheduler {
 }
 
 impl Scheduler {
-    /// Prepares a run on this thread. Unless it `generates_faults`, it takes them from the plan in the journal.
+    /// Prepares a run on this thread, with the seed of the plan in the journal.
     pub(super) fn new(
         settings: &Settings,
         test: &TestFn,
         journal: Arc<Journal>,
-        generates_faults: bool,
+        fault_source: FaultSource,
     ) -> Scheduler {
         let seed = journal.with_plan(|plan| plan.seed);
         let root_seed = Seed::new(seed).child("application", 0);
         set_sim_nanos(0);
         entropy::begin(root_seed);
+        // The shape has the size, timing and latencies of the cluster. The site holds what all hosts share, such as the network.
         let shape = settings.shape(root_seed);
         let checkers = Checkers::of_unknown_workload(&shape);
         let site = Site::new(root_seed, shape, checkers, Arc::clone(&journal.trace), ip_address);
@@ -66,17 +66,15 @@ impl Scheduler {
         context.enter();
         let new_supervisor = |host| Supervisor::new(&context, host, Some(settings.config(root_seed, host)));
         let supervisors = (1..=settings.node_count).map(new_supervisor).collect();
-        let world = World::new(
-            Arc::clone(&context),
-            Chaos::new(Arc::clone(&context), generates_faults, settings.fault_time_max_ms()),
-        );
+        let chaos = Chaos::new(Arc::clone(&context), fault_source, settings.fault_time_max_ms());
+        let world = World::new(Arc::clone(&context), chaos);
         let test_process = Process::start(Lane::Test, &context, root_seed, test(world.clone()));
         Scheduler {
             seed,
             context,
             journal,
             world,
-            test: test_process,
+            test_process,
             supervisors,
             deadline_ms: to_millis(settings.deadline),
             fault_time_max_ms: settings.fault_time_max_ms(),
@@ -94,17 +92,22 @@ impl Scheduler {
             if self.detect_failure() {
                 return;
             }
-            match self.test.step(now) {
-                Some(Exit::Success) => return self.finish_test(),
+            match self.test_process.step(now) {
+                Some(Exit::Success) => {
+                    self.finish_test();
+                    return;
+                }
                 Some(Exit::Error(error)) => {
-                    return self.journal.fail(Cause::Error, format!("the test returned an error:\n{error}"));
+                    self.journal.fail(Cause::Error, format!("the test returned an error:\n{error}"));
+                    return;
                 }
                 None => {}
             }
             if self.detect_failure() {
                 return;
             }
-            Arc::clone(&self.journal).step(Lane::World, || self.apply_controls(now));
+            let journal = Arc::clone(&self.journal);
+            journal.step(Lane::World, || self.apply_controls(now));
             let has_fault = self.world.controls.borrow().has_fault();
             for host in 1..=to_u64(self.supervisors.len()) {
                 let has_held_message = hosts_with_held_messages.contains(&host);
@@ -124,13 +127,9 @@ impl Scheduler {
             } else {
                 ms_without_faults += 1;
             }
-            let misses_deadline = ms_without_faults > self.deadline_ms;
-            // Each call of `random_faults` takes a little longer than its faults, so this compares whole seconds.
-            let exceeds_fault_time = ms_with_faults / 1000 > self.fault_time_max_ms / 1000;
-            if misses_deadline || exceeds_fault_time {
-                return self.journal.step(Lane::Test, || {
-                    self.journal.fail(Cause::Deadline, self.describe_timeout(misses_deadline))
-                });
+            if let Some(headline) = self.describe_exceeded_limit(ms_without_faults, ms_with_faults) {
+                journal.step(Lane::Test, || journal.fail(Cause::Deadline, self.describe_timeout(headline)));
+                return;
             }
         }
     }
@@ -142,10 +141,10 @@ impl Scheduler {
         }
         // The programs may hold the world, which would be a reference cycle. Their destructors may need a runtime.
         let programs = core::mem::take(&mut self.world.controls.borrow_mut().programs);
-        let guard = self.test.enter();
+        let guard = self.test_process.enter();
         drop(programs);
         drop(guard);
-        self.test.end();
+        self.test_process.end();
         self.context.connections.end_process(TEST_HOST, Cut::Lost);
         self.context.messages.clear();
     }
@@ -153,9 +152,10 @@ impl Scheduler {
     /// Delivers the messages that are due. Returns the paused hosts that hold a message back.
     fn deliver_messages(&self, now: u64) -> BTreeSet<u64> {
         // The models of the resources see the clock of the test.
-        let _guard = self.test.enter();
+        let _guard = self.test_process.enter();
         self.context.messages.process_due(now, |host| {
             let Controls { schedule, running_hosts, .. } = &*self.world.controls.borrow();
+            // A process still runs while its crash is postponed.
             if schedule.is_powered_off(host) && !running_hosts.contains(&host) {
                 HostState::PoweredOff
             } else if schedule.active_pauses(host).next().is_some() {
@@ -166,19 +166,16 @@ impl Scheduler {
         })
     }
 
-    /// Checks that a test which has ended has run its programs, and counts its faults.
+    /// Checks that the programs of a test that has ended have started, and counts the faults of the run.
     fn finish_test(&self) {
-        // If the simulation has nodes, the program of a node must have started. Otherwise, that of any host is enough.
-        let node_count = to_usize(self.context.site.shape.nodes);
-        let required_hosts = if node_count > 0 { &self.supervisors[..node_count] } else { &self.supervisors };
-        if self.context.host_count() > 0 && !required_hosts.iter().any(Supervisor::has_started) {
-            let has_program = self
-                .world
-                .controls
-                .borrow()
-                .programs
-                .keys()
-                .any(|host| node_count == 0 || to_usize(*host) <= node_count);
+        // One of the first `candidate_count` hosts must have started: one with a node, or any if the simulation has no nodes.
+        let node_count = self.context.site.shape.nodes;
+        let candidate_count = if node_count > 0 { node_count } else { self.context.host_count() };
+        let has_any_started =
+            self.supervisors.iter().take(to_usize(candidate_count)).any(Supervisor::has_started);
+        if candidate_count > 0 && !has_any_started {
+            let has_program =
+                self.world.controls.borrow().programs.keys().any(|host| *host <= candidate_count);
             let advice = if has_program {
                 "Let time pass, for example with `World::random_faults(..).await`."
             } else {
@@ -222,7 +219,7 @@ impl Scheduler {
             self.supervisors.push(Supervisor::new(&self.context, added_host, node_config));
         }
         let controls = self.world.controls.clone();
-        let are_random_faults_over = {
+        let is_outside_fault_period = {
             let Controls { chaos, schedule, .. } = &mut *controls.borrow_mut();
             chaos.generate_due_faults(now, schedule);
             chaos.last_period_ends_at().is_none()
@@ -243,7 +240,7 @@ impl Scheduler {
             let is_down = controls.borrow().schedule.is_down(host);
             let program = controls.borrow().programs.get(&host).cloned();
             let supervisor = self.supervisor(host);
-            supervisor.complete_crash_if_due(now, are_random_faults_over);
+            supervisor.complete_crash_if_due(now, is_outside_fault_period);
             if is_stopped || restarting_host == Some(host) {
                 supervisor.terminate(now);
             } else if !is_down && let Some(program) = program {
@@ -258,27 +255,29 @@ impl Scheduler {
         }
     }
 
-    /// Begins or ends a fault.
+    /// Starts a fault if `is_start`, and otherwise ends it.
     fn toggle_fault(&mut self, now: u64, window: &Window, is_start: bool) {
         let fault = &window.fault;
-        if let Some(host) = fault.nodes().into_iter().find(|host| to_usize(*host) > self.supervisors.len()) {
+        let unknown_host = fault.nodes().into_iter().find(|host| to_usize(*host) > self.supervisors.len());
+        if let Some(host) = unknown_host {
             let text = format!(
                 "fault {} of the plan names host {host}, which the test has not added by then",
                 window.id
             );
-            return self.journal.fail(Cause::Error, text);
+            self.journal.fail(Cause::Error, text);
+            return;
         }
         let context = Arc::clone(&self.context);
         let site = &context.site;
-        // This is all that faults of the network and slow disks need.
+        // The site applies network faults and slow syncs. The other kinds are applied below.
         site.switch(now, window, is_start);
         self.journal.record_fault(window, is_start);
         if is_start && let Some(host) = crashed_host(fault) {
             let crash_mode =
                 if matches!(fault, Fault::Restart { .. }) { Cut::Killed } else { fault.power_cut() };
-            // Only a random crash may wait for a change of a file.
+            // A random crash may be postponed to interrupt a change of a file, but not beyond the end of the random faults.
             let due_at = match self.world.controls.borrow().chaos.last_period_ends_at() {
-                Some(random_faults_end_at) if window.id < FIRST_SCRIPTED_ID => {
+                Some(random_faults_end_at) if !is_scripted(window) => {
                     random_faults_end_at.min(now + CRASH_DELAY_MAX_MS)
                 }
                 Some(_) | None => now,
@@ -304,19 +303,27 @@ impl Scheduler {
         }
     }
 
-    /// Explains that the test has missed its deadline if `misses_deadline`, and otherwise that it has exceeded its time with faults.
-    fn describe_timeout(&self, misses_deadline: bool) -> String {
-        let mut lines = vec![if misses_deadline {
-            format!(
+    /// Describes the time limit that the test has exceeded, if there is one.
+    fn describe_exceeded_limit(&self, ms_without_faults: u64, ms_with_faults: u64) -> Option<String> {
+        if ms_without_faults > self.deadline_ms {
+            return Some(format!(
                 "the test has not ended within its deadline of {}, not counting its random faults.",
                 format_seconds(self.deadline_ms)
-            )
-        } else {
-            format!(
+            ));
+        }
+        // Each call of `random_faults` takes a little longer than its faults, so this compares whole seconds.
+        if ms_with_faults / 1000 > self.fault_time_max_ms / 1000 {
+            return Some(format!(
                 "the test has not ended after {} of random faults, which is ten times its deadline.",
                 format_seconds(self.fault_time_max_ms)
-            )
-        }];
+            ));
+        }
+        None
+    }
+
+    /// Returns `headline`, followed by the possible reasons why the test has not ended.
+    fn describe_timeout(&self, headline: String) -> String {
+        let mut lines = vec![headline];
         lines.extend(self.journal.wait_locations().iter().map(|location| format!("It waits at {location}.")));
         let controls = self.world.controls.borrow();
         if controls.programs.is_empty() {
@@ -336,18 +343,17 @@ impl Scheduler {
     }
 }
 
-/// Returns the host that receives SIGTERM at `now`, if this is a rolling restart. The hosts have equal shares of its time.
+/// Returns the host that receives SIGTERM at `now`, if `window` is a rolling restart. The hosts take turns of equal length.
 fn host_restarting_at(now: u64, window: &Window, host_count: u64) -> Option<u64> {
-    if window.fault != Fault::RollingRestart {
+    if window.fault != Fault::RollingRestart || host_count == 0 {
         return None;
     }
-    if host_count == 0 {
+    let turn_length_ms = ((window.ends - window.begins) / host_count).max(1);
+    let elapsed_ms = now - window.begins;
+    let turn = elapsed_ms / turn_length_ms;
+    if !elapsed_ms.is_multiple_of(turn_length_ms) || turn >= host_count {
         return None;
     }
-    let time_per_host = ((window.ends - window.begins) / host_count).max(1);
-    let elapsed = now - window.begins;
-    let turn = elapsed / time_per_host;
-    let begins_turn = elapsed.is_multiple_of(time_per_host) && turn < host_count;
-    // The ID of the fault decides which host restarts first.
-    begins_turn.then(|| (window.id + turn) % host_count + 1)
+    // The ID of the fault decides which host restarts first. Hosts are numbered from 1.
+    Some((window.id + turn) % host_count + 1)
 }

@@ -15,10 +15,13 @@ use crate::cluster::world::identities::node_id;
 use crate::cluster::world::names::Names;
 use crate::kit::runtime::choice::pick;
 
-/// Number of the simulator's certificate authority that issues all certificates of an application.
+/// Selects which of the simulator's certificate authorities issues the certificates of an application.
 pub(super) const ISSUER_INDEX: usize = 0;
 /// The port that selects a free port.
 pub(super) const ANY_PORT: u16 = 0;
+
+/// Limit of the total time with random faults, as a multiple of the deadline.
+const FAULT_TIME_PER_DEADLINE: u64 = 10;
 
 /// Changes the configuration of a node.
 pub(super) type Configure = Arc<dyn Fn(&mut Config) + Send + Sync>;
@@ -28,14 +31,15 @@ pub(super) type Configure = Arc<dyn Fn(&mut Config) + Send + Sync>;
 pub(super) struct Settings {
     /// Number of the hosts that can have a node.
     pub(super) node_count: u64,
+    /// Applied in this order to the initial configuration of each node.
     pub(super) config_changes: Vec<Configure>,
     /// Simulated time in which the test must end, without the time of its random faults.
     pub(super) deadline: Duration,
-    /// Real time in which a step must end.
+    /// Real time after which a run that makes no progress fails.
     pub(super) watchdog_timeout: Duration,
-    /// Texts of the events that some seed must have.
+    /// The texts of [`Simulation::sometimes`](super::Simulation::sometimes). Each must occur in an event of some seed.
     pub(super) situations: Vec<String>,
-    /// Set if the test uses the crate `rivven-seeded-std`.
+    /// Gives the standard library simulated clocks and entropy. `None` unless the test uses the crate `rivven-seeded-std`.
     pub(super) install_system: Option<InstallSystem>,
 }
 
@@ -44,16 +48,16 @@ impl Settings {
         self.install_system.is_some()
     }
 
-    /// Returns the limit of the time with random faults, in milliseconds. It ends a test that injects them until it succeeds.
+    /// Returns the limit of the total time with random faults. Without it, a test could inject faults in an endless loop.
     pub(super) fn fault_time_max_ms(&self) -> u64 {
-        to_millis(self.deadline).saturating_mul(10)
+        to_millis(self.deadline).saturating_mul(FAULT_TIME_PER_DEADLINE)
     }
 
     /// Returns the configuration of the node on a host.
     ///
     /// # Panics
     ///
-    /// If the test has made it invalid.
+    /// If the test has made the configuration invalid, or has changed the identity or the peers of the node.
     pub(super) fn config(&self, seed: Seed, host: u64) -> Config {
         let addresses = Vec::from_iter((1..=self.node_count).map(advertised_address));
         let default_config = initial_config(seed, host, &addresses);
@@ -73,42 +77,45 @@ impl Settings {
         config
     }
 
-    /// Returns the latencies of the hardware, and the timing that the checkers can rely on.
+    /// Returns the [`default_shape`] of the cluster, with bounds on the Raft timing of all nodes for the checkers.
     pub(super) fn shape(&self, seed: Seed) -> Shape {
         let timings = Vec::from_iter((1..=self.node_count).map(|host| self.config(seed, host).timing));
         let election_min = timings.iter().map(|timing| timing.election_timeout.start).min();
         let election_max = timings.iter().map(|timing| timing.election_timeout.end).max();
-        let heartbeat = timings.iter().map(|timing| timing.heartbeat_interval).min();
+        let heartbeat_min = timings.iter().map(|timing| timing.heartbeat_interval).min();
+        // The bounds are `None` only in a simulation without nodes. The heartbeat is at least 1, because a checker divides by it.
         Shape {
             election_min: to_millis(election_min.unwrap_or_default()),
             election_max: to_millis(election_max.unwrap_or_default()),
-            heartbeat: to_millis(heartbeat.unwrap_or_default()).max(1),
+            heartbeat: to_millis(heartbeat_min.unwrap_or_default()).max(1),
             ..default_shape(self.node_count)
         }
     }
 }
 
-/// Returns the configuration of node `node` before a test changes it. `addresses` are those of all nodes, from node 1 on.
+/// Returns the configuration of a node before a test changes it. `addresses` are those of all nodes, from node 1 on.
 pub(super) fn initial_config(seed: Seed, node: u64, addresses: &[PeerName]) -> Config {
     let mut peers = addresses.to_vec();
     let address = peers.remove(to_usize(node - 1));
     let mut config = Config::new(node_id(node), address, peers.into_iter().collect());
-    // With the defaults, no test would be long enough for a snapshot.
+    // With the defaults, no test would be long enough for a snapshot. The seed picks the same limits for all nodes.
     let mut rng = seed.stream("limits", 0);
     let defaults = Limits::default();
     config.limits.snapshot_entries = *pick(&mut rng, &[20, 200, defaults.snapshot_entries]);
     config.limits.retained_entries = *pick(&mut rng, &[0, 20, defaults.retained_entries]);
-    // There is no earlier cluster to wait for.
+    // Bootstrap at once, without waiting to discover an existing cluster.
     config.limits.founding_delay = Duration::ZERO;
     config.partitioning = Some(Partitioning::default());
     config
 }
 
-/// Returns the store and the latencies of the hardware.
+/// Returns the parameters of a cluster that no test configures: its kind of store, and the latencies of its network and disks.
 pub(super) fn default_shape(node_count: u64) -> Shape {
     Shape {
         nodes: node_count,
+        // A placeholder. It is not 0, because a checker divides by it.
         heartbeat: 1,
+        // The ranges of the latencies.
         message_micros: (200, 3000),
         write_micros: (500, 4000),
         // One write in 50 takes up to 30 ms.
@@ -126,7 +133,9 @@ pub(super) fn advertised_address(node: u64) -> PeerName {
 
 /// Returns the IP address of a host. The test and the resources are on host 0.
 pub(super) fn ip_address(host: u64) -> IpAddr {
-    Ipv4Addr::new(10, 1, 0, u8::try_from(host).unwrap_or(u8::MAX)).into()
+    // A simulation has far fewer than 255 hosts.
+    let last_octet = u8::try_from(host).unwrap_or(u8::MAX);
+    Ipv4Addr::new(10, 1, 0, last_octet).into()
 }
 
 pub(super) fn to_millis(duration: Duration) -> u64 {

@@ -5,6 +5,7 @@ use core::ops::Range;
 use core::panic::Location;
 use core::time::Duration;
 use std::error::Error;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use rivven_cluster::node::Config;
@@ -15,7 +16,7 @@ use super::explanation::Explanation;
 use super::failure::{Failure, FaultOrigin, describe_file};
 use super::invocation::{Invocation, selected_plan, selected_seeds};
 use super::journal::{Cause, Outcome};
-use super::plan::{FIRST_SCRIPTED_ID, Plan, PlanError};
+use super::plan::{Plan, PlanError, is_scripted};
 use super::run::{NO_TIME_LIMIT, Runner};
 use super::scheduler::TestFn;
 use super::settings::Settings;
@@ -82,7 +83,7 @@ impl Simulation {
         Simulation { settings, seeds: 0..20, plan: None }
     }
 
-    /// Sets the seeds. The variable `RIVVEN_SEED` replaces them with one seed, such as `17`, or a range, such as `0..1000`.
+    /// Sets the seeds. The environment variable `RIVVEN_SEED` replaces them with one seed (`17`) or a range (`0..1000`).
     ///
     /// # Panics
     ///
@@ -122,7 +123,8 @@ impl Simulation {
     /// Fails the test unless some seed has a `tracing` event that contains this text.
     ///
     /// Use it for a situation that the test exists for, such as `"the lock is lost"`. The message and the fields of an event count,
-    /// and so does the error that a program returns. A replay does not check this, nor do fewer seeds that `RIVVEN_SEED` selects.
+    /// and so does the error that a program returns. The check is skipped in a replay, and if `RIVVEN_SEED` selects fewer
+    /// seeds than the test has.
     ///
     /// # Panics
     ///
@@ -161,7 +163,7 @@ impl Simulation {
     /// Runs a test for each seed, on all cores.
     ///
     /// If all pass, this prints their [`Summary`], even if the output of tests is captured. The first seed runs twice, and this warns
-    /// if the two runs differ. If `RIVVEN_SEED` or `RIVVEN_PLAN` selects one run, that writes its log even if it passes.
+    /// if the two runs differ. A single run that `RIVVEN_SEED` or `RIVVEN_PLAN` selects writes its log even if it passes.
     ///
     /// # Panics
     ///
@@ -194,17 +196,18 @@ impl Simulation {
         test: impl AsyncFn(World) -> Result<(), Box<dyn Error>> + Send + Sync + 'static,
     ) -> Result<Summary, Failure> {
         let test = Arc::new(test);
-        let test: TestFn = Arc::new(move |world| {
+        let boxed_test: TestFn = Arc::new(move |world| {
             let test = Arc::clone(&test);
             Box::pin(async move { test(world).await })
         });
-        self.run_test(test, &Invocation::current(Location::caller()))
+        self.run_test(boxed_test, &Invocation::current(Location::caller()))
     }
 
+    /// Runs the plan of [`replay`](Self::replay), or else the plan that `RIVVEN_PLAN` names, or else the seeds.
     fn run_test(self, test: TestFn, invocation: &Invocation) -> Result<Summary, Failure> {
         let runner = Runner { settings: self.settings, test };
         if let Some(plan) = self.plan {
-            let Some(summary) = replay(&runner, &plan, &FaultOrigin::Embedded, invocation)? else {
+            let Some(summary) = replay_plan(&runner, &plan, &FaultOrigin::Embedded, invocation)? else {
                 panic!(
                     "the test has ended before the first fault of its plan, so the replay has checked nothing"
                 );
@@ -212,44 +215,9 @@ impl Simulation {
             return Ok(summary);
         }
         if let Some((path, text)) = selected_plan() {
-            // A test may have several simulations, and the plan belongs to one of them.
-            let mismatch = match Plan::parse(&text, runner.settings.node_count) {
-                Ok(plan) => match replay(&runner, &plan, &FaultOrigin::File(path.clone()), invocation)? {
-                    Some(summary) => return Ok(summary),
-                    None => "the run has ended before the first fault".to_owned(),
-                },
-                Err(PlanError::Hosts { found, expected }) => format!(
-                    "the simulation was skipped, because its number of hosts is {expected}, and that of the plan is {found}"
-                ),
-                Err(error) => panic!("{} cannot be replayed: {error}", path.display()),
-            };
-            eprintln!(
-                "warning: a simulation of {} has not replayed {}: {mismatch}",
-                invocation.name,
-                path.display()
-            );
-            let no_situations = [];
-            return Ok(Summary::new(&no_situations));
+            return replay_plan_file(&runner, &path, &text, invocation);
         }
-        let seeds_from_environment = selected_seeds();
-        let is_single_seed_selected =
-            seeds_from_environment.as_ref().is_some_and(|seeds| seeds.end - seeds.start == 1);
-        let seeds = seeds_from_environment.unwrap_or(self.seeds.clone());
-        // With fewer seeds than the test asks for, a situation may be missed by chance.
-        let has_enough_seeds = seeds.end - seeds.start >= self.seeds.end - self.seeds.start;
-        let first_plan = Plan::empty(seeds.start, runner.settings.node_count);
-        let on_pass = |outcome: &Outcome| {
-            if is_single_seed_selected {
-                save_log(outcome, &format!("seed-{}", outcome.plan.seed), invocation);
-            }
-        };
-        let summary = sweep(&runner, seeds, &on_pass).map_err(|outcome| {
-            Failure::new(&Explanation::of_seed(&runner, *outcome), &FaultOrigin::Seed, invocation)
-        })?;
-        match Failure::of_unreached_situations(&summary, &first_plan) {
-            Some(failure) if has_enough_seeds => Err(failure),
-            Some(_) | None => Ok(summary),
-        }
+        run_seeds(&runner, self.seeds, invocation)
     }
 }
 
@@ -269,8 +237,30 @@ fn print_or_panic(result: Result<Summary, Failure>) {
     }
 }
 
-/// Runs a plan. Returns `None` if it has faults, but none of them has begun.
-fn replay(
+/// Replays the `text` of a plan file. A test may have several simulations, so a plan that does not fit causes only a warning.
+fn replay_plan_file(
+    runner: &Runner,
+    path: &Path,
+    text: &str,
+    invocation: &Invocation,
+) -> Result<Summary, Failure> {
+    let mismatch = match Plan::parse(text, runner.settings.node_count) {
+        Ok(plan) => match replay_plan(runner, &plan, &FaultOrigin::File(path.to_owned()), invocation)? {
+            Some(summary) => return Ok(summary),
+            None => "the run has ended before the first fault".to_owned(),
+        },
+        Err(PlanError::Hosts { found, expected }) => format!(
+            "the simulation was skipped, because its number of hosts is {expected}, and that of the plan is {found}"
+        ),
+        Err(error) => panic!("{} cannot be replayed: {error}", path.display()),
+    };
+    eprintln!("warning: a simulation of {} has not replayed {}: {mismatch}", invocation.name, path.display());
+    let no_situations = [];
+    Ok(Summary::new(&no_situations))
+}
+
+/// Runs a plan. Returns `None` if the test has ended before the first fault of the plan.
+fn replay_plan(
     runner: &Runner,
     plan: &Plan,
     origin: &FaultOrigin,
@@ -279,10 +269,10 @@ fn replay(
     let run = || runner.run_plan(plan, NO_TIME_LIMIT);
     let first_run = run();
     let outcome = runner.rerun_if_cold(first_run, run);
-    let has_reached_a_fault =
-        plan.faults.is_empty() || outcome.started_faults.iter().any(|window| window.id < FIRST_SCRIPTED_ID);
+    let has_missed_all_faults = !plan.faults.is_empty() && outcome.started_faults.iter().all(is_scripted);
+    // A test that ends this early may not even have started its programs, which says nothing about the plan.
     let has_no_relevant_failure = matches!(outcome.cause(), None | Some(Cause::NeverStarted));
-    if !has_reached_a_fault && has_no_relevant_failure {
+    if has_missed_all_faults && has_no_relevant_failure {
         return Ok(None);
     }
     if outcome.failure.is_some() {
@@ -296,7 +286,32 @@ fn replay(
     Ok(Some(summary))
 }
 
-/// Runs seeds until one fails, and returns the run of the lowest one that does.
+/// Runs the seeds that `RIVVEN_SEED` selects, or else `test_seeds`, and checks that they reach all situations.
+fn run_seeds(runner: &Runner, test_seeds: Range<u64>, invocation: &Invocation) -> Result<Summary, Failure> {
+    let seed_count = |seeds: &Range<u64>| seeds.end - seeds.start;
+    let seeds_from_environment = selected_seeds();
+    let is_single_seed_selected = seeds_from_environment.as_ref().is_some_and(|seeds| seed_count(seeds) == 1);
+    let seeds = seeds_from_environment.unwrap_or(test_seeds.clone());
+    // With fewer seeds than the test asks for, a situation may be missed by chance.
+    let has_enough_seeds = seed_count(&seeds) >= seed_count(&test_seeds);
+    let plan_of_first_seed = Plan::empty(seeds.start, runner.settings.node_count);
+    let on_pass = |outcome: &Outcome| {
+        if is_single_seed_selected {
+            save_log(outcome, &format!("seed-{}", outcome.plan.seed), invocation);
+        }
+    };
+    let summary = sweep(runner, seeds, &on_pass).map_err(|outcome| {
+        Failure::new(&Explanation::of_seed(runner, *outcome), &FaultOrigin::Seed, invocation)
+    })?;
+    if let Some(failure) = Failure::of_unreached_situations(&summary, &plan_of_first_seed)
+        && has_enough_seeds
+    {
+        return Err(failure);
+    }
+    Ok(summary)
+}
+
+/// Runs seeds in parallel until one fails. The error is the outcome of the lowest seed that has failed.
 fn sweep(
     runner: &Runner,
     seeds: Range<u64>,
@@ -310,21 +325,22 @@ fn sweep(
         if seed == first_seed && outcome.failure.is_none() {
             outcome = runner.rerun_if_cold(outcome, || runner.run_seed(seed));
         }
-        // The first seed runs once more, to check that the application is deterministic.
+        // If the first seed still passes, it runs once more, to check that the application is deterministic.
         if seed == first_seed && outcome.failure.is_none() {
             let second_run = runner.run_seed(seed);
             lock(&summary).nondeterminism =
                 difference::describe(&outcome, &second_run, runner.settings.has_seeded_std());
             outcome = second_run;
         }
-        if outcome.failure.is_some() {
+        let has_passed = outcome.failure.is_none();
+        if has_passed {
+            on_pass(&outcome);
+            lock(&summary).add(&outcome);
+        } else {
             lock(&failed_runs).push(outcome);
-            // Start no further seeds.
-            return false;
         }
-        on_pass(&outcome);
-        lock(&summary).add(&outcome);
-        true
+        // Further seeds start only while this returns `true`.
+        has_passed
     });
     match lock(&failed_runs).drain(..).min_by_key(|outcome| outcome.plan.seed) {
         Some(lowest_seed_run) => Err(Box::new(lowest_seed_run)),
@@ -332,8 +348,8 @@ fn sweep(
     }
 }
 
-fn save_log(outcome: &Outcome, name: &str, invocation: &Invocation) {
-    let log_file = invocation.save(&format!("{name}.log"), &outcome.log_text());
+fn save_log(outcome: &Outcome, file_stem: &str, invocation: &Invocation) {
+    let log_file = invocation.save(&format!("{file_stem}.log"), &outcome.log_text());
     eprintln!("Log: {}", describe_file(&log_file));
 }
 

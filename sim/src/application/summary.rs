@@ -10,18 +10,19 @@ use super::tally::Tally;
 /// The result of a simulation whose seeds have all passed. `Display` prints in one line what they have tested.
 #[derive(Clone, Debug)]
 pub struct Summary {
+    /// Where two runs of the first seed have differed, if they have.
     pub(super) nondeterminism: Option<String>,
     pub(super) tally: Tally,
     trace_hash: u64,
 }
 
 impl Summary {
-    /// Creates the summary of no run, which counts the seeds that reach these situations.
+    /// Creates an empty summary. `situations` are the texts of [`sometimes`](super::Simulation::sometimes).
     pub(super) fn new(situations: &[String]) -> Summary {
         Summary { nondeterminism: None, tally: Tally::new(situations), trace_hash: 0 }
     }
 
-    /// Adds a run. The order of the runs does not matter.
+    /// Adds a run. The hashes are combined with XOR, so the order in which parallel runs end does not matter.
     pub(super) fn add(&mut self, outcome: &Outcome) {
         self.tally.add(&outcome.tally);
         self.trace_hash ^= xxh3_64_with_seed(&outcome.trace_hash().to_le_bytes(), outcome.plan.seed);
@@ -43,11 +44,8 @@ impl Summary {
     /// [`sometimes`](super::Simulation::sometimes).
     #[must_use]
     pub fn seeds_with(&self, situation: &str) -> Option<u64> {
-        self.tally
-            .situations
-            .iter()
-            .find(|candidate| candidate.text == situation)
-            .map(|candidate| candidate.seed_count)
+        let tracked = self.tally.situations.iter().find(|tracked| tracked.text == situation)?;
+        Some(tracked.seed_count)
     }
 }
 

@@ -22,6 +22,7 @@ use crate::kit::runtime::choice::pick;
 /// Time for which a process may run after SIGTERM. It exceeds the longest shutdown of a node.
 const GRACE_PERIOD_MS: u64 = 60_000;
 
+/// Runs the program of one host, and restarts it when its process ends.
 pub(super) struct Supervisor {
     context: Arc<Context>,
     journal: Arc<Journal>,
@@ -30,7 +31,7 @@ pub(super) struct Supervisor {
     node_config: Option<Config>,
     /// `None` while the host is down.
     running_process: Option<RunningProcess>,
-    /// Number of processes so far.
+    /// Number of processes that have been started.
     process_count: u64,
     /// Time before which no process starts.
     earliest_restart_at: u64,
@@ -43,8 +44,8 @@ pub(super) struct Supervisor {
 
 /// An error that a process has returned.
 struct ExitError {
-    at: u64,
-    error: String,
+    exited_at: u64,
+    message: String,
 }
 
 /// A crash that is postponed, so that it can interrupt a change of a file.
@@ -59,8 +60,9 @@ struct PendingCrash {
 
 struct RunningProcess {
     process: Process,
+    /// The handle that the program has received.
     host: Host,
-    /// Number of steps, of a millisecond each, since SIGTERM. `None` if the process has not received it.
+    /// Time for which the process has run since SIGTERM, without its pauses. `None` if it has not received the signal.
     ms_since_sigterm: Option<u64>,
     is_paused: bool,
     /// Time for which the process has run, without its pauses.
@@ -70,11 +72,11 @@ struct RunningProcess {
 }
 
 impl Supervisor {
-    pub(super) fn new(context: &Arc<Context>, host: u64, node_config: Option<Config>) -> Supervisor {
+    pub(super) fn new(context: &Arc<Context>, host_id: u64, node_config: Option<Config>) -> Supervisor {
         Supervisor {
             context: Arc::clone(context),
             journal: Arc::clone(&context.journal),
-            kernel: context.kernel(host),
+            kernel: context.kernel(host_id),
             node_config,
             running_process: None,
             process_count: 0,
@@ -93,7 +95,7 @@ impl Supervisor {
         self.running_process.is_some()
     }
 
-    /// Starts a process, unless there is one or the last one has only just ended.
+    /// Starts a process, unless one is running or the restart delay has not passed.
     pub(super) fn start_if_due(&mut self, now: u64, program: &Program) {
         if self.is_running() || now < self.earliest_restart_at {
             return;
@@ -121,7 +123,7 @@ impl Supervisor {
         });
     }
 
-    /// Runs the process for a millisecond, in which some fault is active if `has_fault`.
+    /// Runs the process for a millisecond. `has_fault` is whether a fault is active on any host.
     pub(super) fn step(&mut self, now: u64, has_fault: bool) {
         let Some(running) = &mut self.running_process else { return };
         running.is_paused = false;
@@ -133,10 +135,12 @@ impl Supervisor {
         }
         running.age_ms += 1;
         let exit = running.process.step(now);
+        // A change of a file may have triggered the pending crash during this step.
         if self.pending_crash.is_some() && self.journal.is_interrupted() {
             self.complete_crash();
-            // A blocking task may unwind until its process has been dropped.
-            return self.journal.end_interruption();
+            // Recording resumes only now, because a blocking task may unwind until its process has been dropped.
+            self.journal.end_interruption();
+            return;
         }
         self.kernel.complete_disk_operations();
         match exit {
@@ -145,13 +149,13 @@ impl Supervisor {
                 self.finish_exited_process(now, "the process exits");
             }
             Some(Exit::Error(error)) => {
-                // A node that has halted had started, so this error is no failed start.
+                // If the node has halted, the program did start, so the error does not count as a failed start.
                 if running.host.halt_reason().is_none() {
                     self.lifetimes.record_error(running.age_ms, running.age_at_first_fault_ms);
                 }
                 self.finish_exited_process(now, &format!("the process exits with an error: {error}"));
                 self.journal.update_tally(|tally| tally.record_situations(&error));
-                self.last_error = Some(ExitError { at: now, error });
+                self.last_error = Some(ExitError { exited_at: now, message: error });
             }
             None if running.ms_since_sigterm.is_some_and(|elapsed_ms| elapsed_ms > GRACE_PERIOD_MS) => {
                 let text = format!(
@@ -165,7 +169,7 @@ impl Supervisor {
         }
     }
 
-    /// Lets a millisecond pass in which the process does not run.
+    /// Lets a millisecond pass in which a pause fault keeps the process from running.
     pub(super) fn step_paused(&mut self) {
         let Some(running) = &mut self.running_process else { return };
         running.age_at_first_fault_ms.get_or_insert(running.age_ms);
@@ -184,7 +188,8 @@ impl Supervisor {
             return;
         }
         running.ms_since_sigterm = Some(0);
-        if running.host.send_sigterm() {
+        let has_handler = running.host.send_sigterm();
+        if has_handler {
             self.journal.record_event(lane, Kind::Input, "SIGTERM");
         } else {
             self.journal.record_event(
@@ -205,10 +210,12 @@ impl Supervisor {
         self.complete_crash();
         self.pending_crash = Some(PendingCrash { window: window.clone(), crash_mode, due_at });
         let mut rng = self.context.site.seed.stream("crash", window.id);
-        let can_wait = self.is_running() && self.kernel.has_changed_files() && self.journal.now() < due_at;
-        if can_wait && rng.chance(3, 4) {
+        let can_postpone =
+            self.is_running() && self.kernel.has_changed_files() && self.journal.now() < due_at;
+        if can_postpone && rng.chance(3, 4) {
+            // A structural change creates, truncates, renames or removes a file.
             let awaits_structural_change = rng.chance(2, 3);
-            // The first changes are listed twice, so that they are interrupted most often.
+            // 0 and 1 are listed twice, so that the first two changes are interrupted most often.
             let changes_to_skip = *pick(&mut rng, &[0, 0, 1, 1, 2, 3, 4]);
             self.kernel.set_crash_trigger(Some(CrashTrigger {
                 cut: crash_mode,
@@ -220,7 +227,7 @@ impl Supervisor {
         }
     }
 
-    /// Carries out a crash that has waited until `now`, or any pending crash if `is_forced`.
+    /// Carries out the pending crash if it is due at `now`, or regardless of its time if `is_forced`.
     pub(super) fn complete_crash_if_due(&mut self, now: u64, is_forced: bool) {
         if self.pending_crash.as_ref().is_some_and(|crash| is_forced || crash.due_at <= now) {
             self.complete_crash();
@@ -233,7 +240,8 @@ impl Supervisor {
         self.kernel.set_crash_trigger(None);
         if self.is_running() {
             self.journal.record_event(self.lane(), Kind::End, "the process crashes");
-            lock(&lock(&self.context.site.node_faults).effects).count(window.id, window.fault.kind());
+            let node_faults = lock(&self.context.site.node_faults);
+            lock(&node_faults.effects).count(window.id, window.fault.kind());
         }
         self.kill(crash_mode);
         self.context.messages.discard_unsent(self.kernel.id);
@@ -241,9 +249,10 @@ impl Supervisor {
 
     /// Describes how the program has failed at each start, if it has.
     pub(super) fn describe_failure_to_start(&self) -> Option<String> {
-        let age = self.running_process.as_ref().map_or(0, |running| running.age_ms);
-        let error = &self.last_error.as_ref()?.error;
-        if !self.lifetimes.has_never_started(age) {
+        let error = &self.last_error.as_ref()?.message;
+        // `Lifetimes` expects an age of 0 if no process is running.
+        let running_age_ms = self.running_process.as_ref().map_or(0, |running| running.age_ms);
+        if !self.lifetimes.has_never_started(running_age_ms) {
             return None;
         }
         let host_name = self.journal.name_of(self.lane());
@@ -262,19 +271,19 @@ impl Supervisor {
                     "Node {} has halted ({reason}), but its process still runs. Wait for `RaftNode::stopped`, and return.",
                     self.kernel.id
                 ));
-            } else if let Some(at) = self.kernel.idle_since(self.journal.now()) {
-                let at = format_seconds(at);
+            } else if let Some(idle_since) = self.kernel.idle_since(self.journal.now()) {
+                let time = format_seconds(idle_since);
                 lines.push(format!(
-                    "Since {at}, {host_name} has made no `Resource::call`, and no write with `net` or `fs`."
+                    "Since {time}, {host_name} has made no `Resource::call`, and no write with `net` or `fs`."
                 ));
             }
         } else {
             lines.push(format!("The process of {host_name} is down."));
         }
-        if let Some(ExitError { at, error }) = &self.last_error {
-            let at = format_seconds(*at);
+        if let Some(ExitError { exited_at, message }) = &self.last_error {
+            let time = format_seconds(*exited_at);
             lines.push(format!(
-                "In {} processes of {host_name}, the last error was at {at}: {error}",
+                "In {} processes of {host_name}, the last error was at {time}: {message}",
                 self.process_count
             ));
         }
@@ -287,17 +296,20 @@ impl Supervisor {
             self.lifetimes.record_kill(running.age_ms);
         }
         self.crash_disk(crash_mode);
-        Arc::clone(&self.journal).run_as_killed(self.lane(), || self.drop_process(crash_mode));
+        let journal = Arc::clone(&self.journal);
+        journal.run_as_killed(self.lane(), || self.drop_process(crash_mode));
     }
 
-    fn finish_exited_process(&mut self, now: u64, text: &str) {
-        self.journal.record_event(self.lane(), Kind::End, text);
+    /// Drops a process whose `main` has returned, and delays the next start.
+    fn finish_exited_process(&mut self, now: u64, event_text: &str) {
+        self.journal.record_event(self.lane(), Kind::End, event_text);
         let journal = Arc::clone(&self.journal);
         // Unlike after a crash, everything that the process has sent leaves the host.
         self.context.messages.flush(self.kernel.id);
         // The destructors of its tasks can still flush their files.
         journal.step(self.lane(), || journal.run_as_exiting(|| self.drop_process(Cut::Killed)));
         self.kernel.complete_disk_operations();
+        // As after a kill, the completed writes stay in the page cache.
         self.crash_disk(Cut::Killed);
         self.delay_restart(now);
     }
@@ -308,16 +320,16 @@ impl Supervisor {
     }
 
     fn drop_process(&mut self, crash_mode: Cut) {
-        let host = self.kernel.id;
-        self.context.connections.end_process(host, crash_mode);
+        let host_id = self.kernel.id;
+        self.context.connections.end_process(host_id, crash_mode);
         if let Some(RunningProcess { process, .. }) = self.running_process.take() {
-            self.context.site.network.datagrams.end_process(ip_address(host), || process.end());
+            self.context.site.network.datagrams.end_process(ip_address(host_id), || process.end());
         }
     }
 
     fn delay_restart(&mut self, now: u64) {
-        self.earliest_restart_at = now
-            + self.process_seed().stream("restart", 0).between(RESTART_DELAY_MS.start, RESTART_DELAY_MS.end);
+        let mut rng = self.process_seed().stream("restart", 0);
+        self.earliest_restart_at = now + rng.between(RESTART_DELAY_MS.start, RESTART_DELAY_MS.end);
     }
 
     /// Returns the seed of the latest process.
@@ -325,6 +337,7 @@ impl Supervisor {
         self.context.site.seed.child("host", self.kernel.id).child("process", self.process_count)
     }
 
+    /// Returns the lane that identifies the program of this host in the journal and the timeline.
     fn lane(&self) -> Lane {
         Lane::Application(self.kernel.id)
     }

@@ -1,6 +1,6 @@
 //! [`Tally`]: what one or more runs have tested.
 
-/// Counts what has happened in one or more runs. Times are in milliseconds.
+/// Counts what has happened in one or more runs.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tally {
     pub(super) seed_count: u64,
@@ -8,35 +8,36 @@ pub(super) struct Tally {
     pub(super) fault_count: u64,
     /// Number of faults that have dropped, delayed, ended or failed something.
     pub(super) effective_fault_count: u64,
-    /// Length of the longest one of those.
+    /// Length of the longest effective fault.
     pub(super) longest_fault_ms: u64,
     pub(super) restart_count: u64,
-    /// Number of calls of resources.
     pub(super) resource_call_count: u64,
+    /// Number of resource calls that have timed out.
     pub(super) unanswered_call_count: u64,
+    /// Number of TCP connections.
     pub(super) connection_count: u64,
     pub(super) file_change_count: u64,
     pub(super) situations: Vec<Situation>,
 }
 
-/// A situation that some seed must reach.
+/// A coverage requirement of [`Simulation::sometimes`](super::Simulation::sometimes), which at least one seed must reach.
 #[derive(Clone, Debug)]
 pub(super) struct Situation {
-    /// Part of an event that shows it.
+    /// A seed reaches the situation if one of its events contains this text.
     pub(super) text: String,
     /// Number of seeds that have reached it.
     pub(super) seed_count: u64,
 }
 
 impl Tally {
-    /// Creates the tally of no run, which looks for the events with these texts.
-    pub(super) fn new(situations: &[String]) -> Tally {
+    /// Creates an empty tally, with one situation for each text.
+    pub(super) fn new(situation_texts: &[String]) -> Tally {
         let situations =
-            situations.iter().map(|text| Situation { text: text.clone(), seed_count: 0 }).collect();
+            situation_texts.iter().map(|text| Situation { text: text.clone(), seed_count: 0 }).collect();
         Tally { situations, ..Tally::default() }
     }
 
-    /// Records the situations that an event of this run shows.
+    /// Records the situations that an event reaches. This is for the tally of a single run, which counts each at most once.
     pub(super) fn record_situations(&mut self, event_text: &str) {
         for situation in &mut self.situations {
             if situation.seed_count == 0 && event_text.contains(&situation.text) {
@@ -45,6 +46,7 @@ impl Tally {
         }
     }
 
+    /// Adds a tally that has the same situations.
     pub(super) fn add(&mut self, other: &Tally) {
         self.seed_count += other.seed_count;
         self.simulated_ms += other.simulated_ms;
@@ -56,8 +58,8 @@ impl Tally {
         self.unanswered_call_count += other.unanswered_call_count;
         self.connection_count += other.connection_count;
         self.file_change_count += other.file_change_count;
-        for (situation, other) in self.situations.iter_mut().zip(&other.situations) {
-            situation.seed_count += other.seed_count;
+        for (situation, other_situation) in self.situations.iter_mut().zip(&other.situations) {
+            situation.seed_count += other_situation.seed_count;
         }
     }
 }

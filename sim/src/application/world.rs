@@ -22,7 +22,7 @@ use super::chaos::Chaos;
 use super::context::Context;
 use super::host::Host;
 use super::journal::TEST_HOST;
-use super::plan::{FIRST_SCRIPTED_ID, OPEN_ENDED};
+use super::plan::{OPEN_ENDED, is_scripted};
 use super::process::MainFuture;
 use super::resource::Resource;
 use super::schedule::Schedule;
@@ -48,10 +48,10 @@ pub struct World {
     pub(super) controls: Rc<RefCell<Controls>>,
 }
 
-/// Creates the `main` of a process.
+/// Creates the main future of a process.
 pub(super) type Program = Rc<dyn Fn(Host) -> MainFuture>;
 
-/// What the test and the scheduler tell each other.
+/// The state that the test shares with the scheduler. Hosts are identified by their numbers.
 pub(super) struct Controls {
     /// The program of each host that has one.
     pub(super) programs: SortedMap<u64, Program>,
@@ -63,7 +63,7 @@ pub(super) struct Controls {
     pub(super) running_hosts: BTreeSet<u64>,
     /// The source of the random faults.
     pub(super) chaos: Chaos,
-    /// The numbers of [`World::random`].
+    /// The source of [`World::random`].
     rng: Stream,
     /// Decides how long a host stays down after the test has crashed it.
     restart_delay_rng: Stream,
@@ -102,7 +102,7 @@ impl World {
     ///
     /// # Panics
     ///
-    /// If the simulation has no such host.
+    /// If the simulation was created with 0 hosts.
     #[track_caller]
     pub fn start(&self, program: impl AsyncFn(Host) -> Result<(), Box<dyn Error>> + 'static) {
         let node_count = self.context.site.shape.nodes;
@@ -175,14 +175,15 @@ impl World {
 
     /// Injects faults that follow from the seed, for this time. All of them have ended when this returns or is dropped.
     ///
-    /// A fault can outlast only the timeouts that are shorter than this time, so allow a minute, and four times the longest timeout.
+    /// No fault lasts longer than `duration`. So that faults can outlast the timeouts of the application, choose at least a
+    /// minute, and at least four times the longest timeout.
     ///
     /// `docs/test/services.md#faults` lists the faults. If the test fails, they are shrunk. All calls of a run together
     /// may last ten times its [deadline](super::Simulation::deadline).
     pub async fn random_faults(&self, duration: Duration) {
-        let _period = RandomFaultsGuard::begin(self, to_millis(duration));
+        let _guard = RandomFaultsGuard::begin(self, to_millis(duration));
         sleep(duration).await;
-        // The scheduler ends the last faults after this step.
+        // The scheduler ends the last faults only after the current step of the test, so wait for one more step.
         sleep(Duration::from_millis(1)).await;
     }
 
@@ -257,8 +258,8 @@ impl World {
         let starts_with_letter = name.starts_with(|first: char| first.is_ascii_alphabetic());
         let has_valid_characters =
             name.chars().all(|character| character.is_ascii_alphanumeric() || "-_.".contains(character));
-        // A name that already resolves is reserved.
-        let is_valid_name = starts_with_letter && has_valid_characters && self.context.resolve(name).is_err();
+        let is_reserved = self.context.resolve(name).is_ok();
+        let is_valid_name = starts_with_letter && has_valid_characters && !is_reserved;
         assert!(
             is_valid_name,
             "{name:?} cannot name a host: begin with a letter, continue with letters, digits, `-`, `_` and `.`, and avoid \
@@ -273,6 +274,7 @@ impl World {
         host
     }
 
+    /// Sets the program that the next process of a host runs.
     fn deploy(&self, host: u64, program: Program) {
         // The destructor of the old program may use the world, so it must run after the borrow has ended.
         let _replaced_program = self.controls.borrow_mut().programs.insert(host, program);
@@ -293,13 +295,14 @@ impl World {
         self.resume(host);
         let now = self.context.journal.now();
         let mut controls = self.controls.borrow_mut();
-        let restart_delay = controls.restart_delay_rng.between(RESTART_DELAY_MS.start, RESTART_DELAY_MS.end);
-        controls.schedule.add_scripted(now, now + restart_delay, fault);
+        let restart_delay_ms =
+            controls.restart_delay_rng.between(RESTART_DELAY_MS.start, RESTART_DELAY_MS.end);
+        controls.schedule.add_scripted(now, now + restart_delay_ms, fault);
     }
 
-    fn end_scripted_faults(&self, should_end: impl Fn(&Fault) -> bool) {
-        let is_chosen = |window: &Window| window.id >= FIRST_SCRIPTED_ID && should_end(&window.fault);
-        self.controls.borrow_mut().schedule.end_faults(self.context.journal.now(), is_chosen);
+    fn end_scripted_faults(&self, is_selected: impl Fn(&Fault) -> bool) {
+        let should_end = |window: &Window| is_scripted(window) && is_selected(&window.fault);
+        self.controls.borrow_mut().schedule.end_faults(self.context.journal.now(), should_end);
     }
 
     #[track_caller]
@@ -326,7 +329,7 @@ fn boxed_program(program: impl AsyncFn(Host) -> Result<(), Box<dyn Error>> + 'st
     })
 }
 
-/// Ends a call of [`World::random_faults`] when it is dropped.
+/// Keeps the fault period of one call of [`World::random_faults`] active until the guard is dropped.
 struct RandomFaultsGuard<'a> {
     world: &'a World,
     period_id: u64,

@@ -1,4 +1,4 @@
-//! Runs many seeds of one component world.
+//! Runs many seeds of a component world, which is the simulation of a single component, such as Raft or a store.
 
 use std::sync::Mutex;
 use std::time::Instant;
@@ -7,39 +7,39 @@ use rivven_cluster::primitives::lock;
 use rivven_sim::components::{MarkCounts, Outcome};
 use rivven_sim::kit::search::{UNSHARDED, each_seed, processors};
 
+use super::Status;
 use super::hunt::hunt_sequentially;
 
 /// Every 16th seed runs twice to check determinism, if its world has a trace.
 const DETERMINISM_CHECK_INTERVAL: u64 = 16;
 
-/// The trace hash of a world that records no trace.
+/// The value of [`Outcome::trace`], the trace hash, in a world that records no trace.
 const NO_TRACE: u64 = 0;
 
-/// A world whose runs are determined by a seed alone.
+/// Runs one seed: `run_seed(seed, verbose)`. A verbose run prints what happens.
+type RunSeed<'a> = &'a (dyn Fn(u64, bool) -> Outcome + Sync);
+
+/// A component world whose runs are determined by a seed alone.
 pub struct Component<'a> {
-    /// The arguments of `component` that run it.
-    pub command: &'a str,
-    /// Runs one seed. If the second argument is true, it prints what happens.
-    pub run_seed: &'a (dyn Fn(u64, bool) -> Outcome + Sync),
-    /// Number of seeds that are run by default.
+    /// The subcommand of `rivven-sim component` that runs this world, with its flags.
+    pub subcommand: &'a str,
+    pub run_seed: RunSeed<'a>,
     pub default_seed_count: u64,
-    /// Number of seeds that together must reach every coverage mark.
+    /// If at least this many seeds run, they must reach every coverage mark. A mark names a rare situation.
     pub coverage_seeds_min: u64,
 }
 
 impl<'a> Component<'a> {
-    /// Runs one seed without printing.
+    pub fn new(subcommand: &'a str, run_seed: RunSeed<'a>) -> Component<'a> {
+        Component { subcommand, run_seed, default_seed_count: 1000, coverage_seeds_min: 500 }
+    }
+
     fn run_quietly(&self, seed: u64) -> Outcome {
         (self.run_seed)(seed, false)
     }
 
-    /// Runs one seed, and prints what happens.
     fn run_verbosely(&self, seed: u64) -> Outcome {
         (self.run_seed)(seed, true)
-    }
-
-    pub fn new(command: &'a str, run_seed: &'a (dyn Fn(u64, bool) -> Outcome + Sync)) -> Component<'a> {
-        Component { command, run_seed, default_seed_count: 1000, coverage_seeds_min: 500 }
     }
 }
 
@@ -68,18 +68,22 @@ pub struct SeedArguments {
 #[derive(Default)]
 struct Totals {
     marks: MarkCounts,
-    /// Each failing seed with its violation.
-    violations: Vec<(u64, String)>,
+    failures: Vec<Failure>,
+}
+
+struct Failure {
+    seed: u64,
+    violation: String,
 }
 
 impl SeedArguments {
-    /// Returns whether an argument asks for seeds to be run.
+    /// Returns whether the user has passed any of these flags other than `--seed`.
     pub fn has_any_run_flag(&self) -> bool {
         self.seeds.is_some() || self.jobs.is_some() || self.hunt.is_some() || self.narrate
     }
 
-    /// Runs the seeds. Returns whether all invariants held.
-    pub fn run(&self, component: &Component<'_>) -> Result<bool, String> {
+    /// Runs the seeds. Passes if all invariants held, and the required coverage was reached.
+    pub fn run(&self, component: &Component<'_>) -> Result<Status, String> {
         let first_seed = self.seed;
         let hunt_seed_count = self.hunt.flatten();
         let seed_count = self.seeds.or(hunt_seed_count).unwrap_or(component.default_seed_count);
@@ -90,9 +94,9 @@ impl SeedArguments {
             if outcome.trace != NO_TRACE {
                 println!("trace-hash: {:016x}", outcome.trace);
             }
-            let failure = outcome.violation.map(|violation| (first_seed, violation));
-            print_violations(component, failure.as_slice());
-            return Ok(failure.is_none());
+            let failure = outcome.violation.map(|violation| Failure { seed: first_seed, violation });
+            print_failures(component, failure.as_slice());
+            return Ok(Status::passed_if(failure.is_none()));
         }
         let seeds = super::seed_range(first_seed, seed_count)?;
         if self.hunt.is_some() {
@@ -110,35 +114,36 @@ impl SeedArguments {
             let mut totals = lock(&totals);
             totals.marks.merge(&outcome.marks);
             if let Some(violation) = outcome.violation {
-                totals.violations.push((seed, violation));
+                totals.failures.push(Failure { seed, violation });
             }
+            // Continue with the other seeds, even after a failure.
             true
         });
-        let Totals { marks, mut violations } = totals.into_inner().unwrap_or_default();
-        violations.sort_unstable();
+        let Totals { marks, mut failures } = totals.into_inner().unwrap_or_default();
+        failures.sort_unstable_by_key(|failure| failure.seed);
         for (name, count) in marks.iter() {
             println!("{count:>12} {name}");
         }
         println!("{seed_count} seeds in {:.1} s", started_at.elapsed().as_secs_f64());
         let unreached_marks: Vec<&str> =
             marks.iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect();
-        let is_covered = unreached_marks.is_empty() || seed_count < component.coverage_seeds_min;
-        if !is_covered {
+        let has_coverage_gap = seed_count >= component.coverage_seeds_min && !unreached_marks.is_empty();
+        if has_coverage_gap {
             println!("never happened: {}", unreached_marks.join(", "));
         }
-        print_violations(component, &violations);
-        Ok(violations.is_empty() && is_covered)
+        print_failures(component, &failures);
+        Ok(Status::passed_if(failures.is_empty() && !has_coverage_gap))
     }
 }
 
-fn print_violations(component: &Component<'_>, violations: &[(u64, String)]) {
-    for (seed, violation) in violations {
+fn print_failures(component: &Component<'_>, failures: &[Failure]) {
+    for Failure { seed, violation } in failures {
         println!("seed {seed}: {violation}");
         println!(
             "  replay: {} component {} --narrate --seed {seed}",
             super::cargo_run_prefix(),
-            component.command
+            component.subcommand
         );
     }
-    println!("{}", if violations.is_empty() { "no violation" } else { "VIOLATED" });
+    println!("{}", if failures.is_empty() { "no violation" } else { "VIOLATED" });
 }

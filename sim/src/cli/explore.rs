@@ -1,9 +1,12 @@
-//! `explore`: tries every order of events in a small world.
+//! `explore`: model checking. It tries every order of events in a small world.
+//!
+//! A *budget* is a set of limits that keeps the search finite: how often each kind of event may happen.
 
 use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_sim::kit::search::explore::{Explored, SmallWorld, explore};
 use rivven_sim::{replicas, swim};
 
+use super::Status;
 use super::hunt::hunt_sequentially;
 
 /// The arguments of `explore`.
@@ -46,48 +49,48 @@ pub enum SmallWorldKind {
     Members,
 }
 
-/// Explores the small world. Returns whether all invariants held.
-pub fn run(arguments: &Arguments) -> Result<bool, String> {
+/// Explores the small world. Passes if all invariants held.
+pub fn run(arguments: &Arguments) -> Result<Status, String> {
     match arguments.world {
         SmallWorldKind::Replicas => {
-            let custom_budget = parse_budget(&arguments.allow, replica_limit_mut)?;
-            let budgets = custom_budget.map_or(replicas::small::BUDGETS.to_vec(), |budget| vec![budget]);
+            let budgets = select_budgets(&arguments.allow, &replicas::small::BUDGETS, replica_limit_mut)?;
             explore_budgets(arguments, &budgets, replicas::small::Small::new)
         }
         SmallWorldKind::Members => {
-            let custom_budget = parse_budget(&arguments.allow, member_limit_mut)?;
-            let budgets = custom_budget.map_or(swim::small::BUDGETS.to_vec(), |budget| vec![budget]);
+            let budgets = select_budgets(&arguments.allow, &swim::small::BUDGETS, member_limit_mut)?;
             explore_budgets(arguments, &budgets, swim::small::Small::new)
         }
     }
 }
 
-/// Explores the world once for each budget, which is a set of limits.
+/// Explores the world once for each budget.
 fn explore_budgets<B: Copy + core::fmt::Debug, W: SmallWorld>(
     arguments: &Arguments,
     budgets: &[B],
     new_world: impl Fn(B) -> W,
-) -> Result<bool, String> {
+) -> Result<Status, String> {
+    let states_max = arguments.states;
     if arguments.hunt {
-        // Budgets are numbered from 1, and take the place of seeds.
-        let requested_end = arguments.from.saturating_add(arguments.seeds.unwrap_or(u64::MAX));
-        let end = requested_end.min(to_u64(budgets.len()) + 1);
-        let result = hunt_sequentially(arguments.from.min(end)..end, |budget_number| {
-            let index = to_usize(budget_number - 1);
-            explore(&new_world(budgets[index]), arguments.states).violation.map(|(_, message)| message)
+        // A hunt treats the numbers of the budgets, from 1 on, as its seeds.
+        let budget_count = to_u64(budgets.len());
+        let requested_count = arguments.seeds.unwrap_or(budget_count);
+        let end = arguments.from.saturating_add(requested_count).min(budget_count + 1);
+        let result = hunt_sequentially(arguments.from..end, |budget_number| {
+            let budget = budgets[to_usize(budget_number - 1)];
+            explore(&new_world(budget), states_max).violation.map(|(_events, message)| message)
         });
         return result.print();
     }
     let mut all_passed = true;
     for budget in budgets {
         println!("{budget:?}");
-        let explored = explore(&new_world(*budget), arguments.states);
+        let explored = explore(&new_world(*budget), states_max);
         print_explored(&explored);
         if explored.violation.is_some() {
             all_passed = false;
         }
     }
-    Ok(all_passed)
+    Ok(Status::passed_if(all_passed))
 }
 
 fn print_explored<E: core::fmt::Debug>(explored: &Explored<E>) {
@@ -95,20 +98,23 @@ fn print_explored<E: core::fmt::Debug>(explored: &Explored<E>) {
     let completeness = if *is_complete { "search complete" } else { "search incomplete" };
     println!("  {state_count} states ({completeness}), {event_count} events tried");
     if let Some((events, message)) = violation {
-        for event in events.iter() {
+        for event in events {
             println!("  {event:?}");
         }
         println!("violation: {message}");
     }
 }
 
-/// Parses the limits, if there are any. `limit_mut` returns the field for a name.
-fn parse_budget<B: Default>(
+/// Returns the one budget that the `--allow` flags describe, or the built-in budgets if there are no such flags.
+///
+/// `limit_mut` returns the field of a budget for the name of a kind of event.
+fn select_budgets<B: Clone + Default>(
     allow_flags: &[String],
+    built_in_budgets: &[B],
     limit_mut: impl for<'b> Fn(&'b mut B, &str) -> Option<&'b mut u8>,
-) -> Result<Option<B>, String> {
+) -> Result<Vec<B>, String> {
     if allow_flags.is_empty() {
-        return Ok(None);
+        return Ok(built_in_budgets.to_vec());
     }
     let mut budget = B::default();
     for text in allow_flags {
@@ -118,9 +124,10 @@ fn parse_budget<B: Default>(
         let limit = limit_mut(&mut budget, name).ok_or_else(invalid)?;
         *limit = count.parse().map_err(|_| invalid())?;
     }
-    Ok(Some(budget))
+    Ok(vec![budget])
 }
 
+/// Returns a limit by its name. [`Arguments::allow`] explains the names.
 fn replica_limit_mut<'b>(budget: &'b mut replicas::small::Budget, name: &str) -> Option<&'b mut u8> {
     match name {
         "records" => Some(&mut budget.records),
@@ -134,6 +141,7 @@ fn replica_limit_mut<'b>(budget: &'b mut replicas::small::Budget, name: &str) ->
     }
 }
 
+/// Returns a limit by its name. [`Arguments::allow`] explains the names.
 fn member_limit_mut<'b>(budget: &'b mut swim::small::Budget, name: &str) -> Option<&'b mut u8> {
     match name {
         "lost" => Some(&mut budget.lost),

@@ -1,4 +1,6 @@
 //! `replay --flight` and `report --flight`: replay the flight recording of a production node.
+//!
+//! A *flight recording* has the latest inputs and outputs of a node. A *branch* is a replay that omits one of the inputs.
 
 use core::time::Duration;
 use std::path::{Path, PathBuf};
@@ -41,19 +43,21 @@ pub fn replay_and_print(
 ) -> Result<ReplayResult, String> {
     let flight = load_flight(path)?;
     let mut lines = describe_recording(path, &flight);
-    let (has_passed, result_lines, verdict) = match arguments.branch {
+    // A verdict is the violation that the report highlights. A panic that the replay reproduces has one, but passes.
+    let (has_passed, verdict) = match arguments.branch {
         None => {
             let replayed = replay(&flight, &mut trace);
-            (replayed.is_same(), describe_replay(&flight, &replayed), replay_verdict(&flight, &replayed))
+            lines.extend(describe_replay(&flight, &replayed));
+            (replayed.is_same(), replay_verdict(&flight, &replayed))
         }
         Some(input_number) => {
             let branch_point = Turn { input: input_number, then: Duration::from_secs(arguments.then) };
             let branched = branch(&flight, branch_point, &mut trace).map_err(|error| error.to_string())?;
+            lines.extend(describe_branch(&branched, input_number));
             let verdict = branched.broken.clone().map(|text| Verdict { rule: "invariant".to_owned(), text });
-            (branched.broken.is_none(), describe_branch(&branched, arguments), verdict)
+            (verdict.is_none(), verdict)
         }
     };
-    lines.extend(result_lines);
     for line in &lines {
         println!("{line}");
     }
@@ -74,7 +78,7 @@ fn load_flight(path: &Path) -> Result<Flight, String> {
 
 fn describe_recording(path: &Path, flight: &Flight) -> Vec<String> {
     let (begins_at, ends_at) = flight.times();
-    let inputs = flight.steps.iter().filter(|step| matches!(step, Step::Input(..)));
+    let input_count = flight.steps.iter().filter(|step| matches!(step, Step::Input(..))).count();
     let payload_description = match flight.payloads {
         Payloads::Hashed => "payloads are hashed",
         Payloads::Whole => "payloads are included",
@@ -82,10 +86,9 @@ fn describe_recording(path: &Path, flight: &Flight) -> Vec<String> {
     vec![
         format!("{}: node {}, {}", path.display(), flight.node(), flight.reason),
         format!(
-            "{:.3} seconds, {} steps, of which {} inputs; {payload_description}",
+            "{:.3} seconds, {} steps, of which {input_count} inputs; {payload_description}",
             ends_at.saturating_since(begins_at).as_secs_f64(),
-            flight.steps.len(),
-            inputs.count()
+            flight.steps.len()
         ),
     ]
 }
@@ -97,7 +100,7 @@ fn describe_replay(flight: &Flight, replayed: &Played) -> Vec<String> {
         outputs: matching_output_count,
         missing_results: missing_result_count,
     } = replayed;
-    let mut lines = vec![match ending {
+    let headline = match ending {
         Ending::Same => {
             format!("the replay matches the recording: {matching_output_count} outputs in {step_count} steps")
         }
@@ -120,7 +123,8 @@ fn describe_replay(flight: &Flight, replayed: &Played) -> Vec<String> {
         Ending::Broken(step_number, text) => {
             format!("step {step_number} of {}: BROKEN: {text}", flight.steps.len())
         }
-    }];
+    };
+    let mut lines = vec![headline];
     if *missing_result_count > 0 {
         lines.push(format!(
             "{missing_result_count} calls to the state machine have no result in the recording"
@@ -129,6 +133,7 @@ fn describe_replay(flight: &Flight, replayed: &Played) -> Vec<String> {
     lines
 }
 
+/// Returns the violation that the report highlights, or `None` if the replay matches a recording without a panic.
 fn replay_verdict(flight: &Flight, replayed: &Played) -> Option<Verdict> {
     let (rule, text) = match &replayed.ending {
         Ending::Same => return None,
@@ -143,23 +148,25 @@ fn replay_verdict(flight: &Flight, replayed: &Played) -> Option<Verdict> {
     Some(Verdict { rule: rule.to_owned(), text })
 }
 
-fn describe_branch(branched: &Branched, arguments: &FlightArguments) -> Vec<String> {
+fn describe_branch(branched: &Branched, input_number: usize) -> Vec<String> {
     let Branched {
         lost: omitted_input,
-        at,
+        at: omitted_at,
         divergence,
         unread: empty_read_count,
         broken: violation,
         soft_states: [replayed_state, recorded_state],
     } = branched;
-    let input_number = arguments.branch.unwrap_or_default();
-    let mut lines =
-        vec![format!("omitting input {input_number} at {:.3} s: {}", at.as_secs_f64(), brief(omitted_input))];
+    let mut lines = vec![format!(
+        "omitting input {input_number} at {:.3} s: {}",
+        omitted_at.as_secs_f64(),
+        brief(omitted_input)
+    )];
     match divergence {
         None => lines.push("all outputs match the recording".to_owned()),
-        Some(Divergence { at, now: replayed_output, then: recorded_output }) => {
+        Some(Divergence { at: diverged_at, now: replayed_output, then: recorded_output }) => {
             let describe_output = |output: &Option<_>| output.as_ref().map_or("nothing".to_owned(), brief);
-            lines.push(format!("the outputs first differ at {:.3} s", at.as_secs_f64()));
+            lines.push(format!("the outputs first differ at {:.3} s", diverged_at.as_secs_f64()));
             lines.push(format!("  recorded: {}", describe_output(recorded_output)));
             lines.push(format!("  replayed: {}", describe_output(replayed_output)));
         }
@@ -178,6 +185,8 @@ fn describe_branch(branched: &Branched, arguments: &FlightArguments) -> Vec<Stri
             "{empty_read_count} record reads returned nothing, because a branch has no partition logs"
         ));
     }
-    lines.extend(violation.iter().map(|text| format!("BROKEN: {text}")));
+    if let Some(text) = violation {
+        lines.push(format!("BROKEN: {text}"));
+    }
     lines
 }

@@ -12,9 +12,10 @@ use rivven_sim::scenario::Scenario;
 use rivven_sim::world::{self, Options};
 use serde::{Deserialize, Serialize};
 
+use super::Status;
 use super::sweep::Selection;
 
-/// Number of seeds that are tried for each one that must run, if a filter skips seeds.
+/// If a filter skips seeds, a hunt considers up to this many candidates for each seed that it should run.
 const CANDIDATES_PER_SEED: u64 = 1000;
 
 /// The arguments of `hunt`.
@@ -55,11 +56,12 @@ pub struct HuntResult {
     pub scenario: Option<Scenario>,
 }
 
-/// Runs seeds until one fails. Returns whether none did.
-pub fn run(arguments: &Arguments) -> Result<bool, String> {
+/// Runs seeds until one fails. Passes if none does.
+pub fn run(arguments: &Arguments) -> Result<Status, String> {
     let config = Order { stops_at_violation: true, ..arguments.selection.sweep_config(arguments.seeds)? };
-    let options = || Options { is_untraced: true, ..arguments.selection.variation.options() };
-    let run_scenario = |scenario: &Scenario| world::run(scenario, options());
+    let run_scenario = |scenario: &Scenario| {
+        world::run(scenario, Options { is_untraced: true, ..arguments.selection.variation.options() })
+    };
     // Panics are reported as violations, so they are not printed.
     std::panic::set_hook(Box::new(|_| {}));
     let mut result = match &arguments.plan {
@@ -72,67 +74,79 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
                 report.violation.map(|violation| violation.rule.to_string())
             };
             let result = hunt_sequentially(seeds, violated_rule);
-            HuntResult { scenario: result.seed.map(|seed| Scenario { seed, ..planned_scenario }), ..result }
+            let failing_scenario = result.seed.map(|seed| Scenario { seed, ..planned_scenario });
+            HuntResult { scenario: failing_scenario, ..result }
         }
     };
-    let started_at = Instant::now();
+    let shrinking_started_at = Instant::now();
     if arguments.runs > 0
         && let Some(scenario) = &result.scenario
         && let Some(shrunk) = shrink(scenario, arguments.runs, &run_scenario)
     {
         result.faults = Some(shrunk.scenario.faults.len());
         result.scenario = Some(shrunk.scenario);
-        result.shrink_seconds = started_at.elapsed().as_secs_f64();
+        result.shrink_seconds = shrinking_started_at.elapsed().as_secs_f64();
     }
     result.print()
 }
 
+/// Runs the scenarios that the seeds generate in parallel, until one fails or `config.seeds` of them have run.
 fn hunt_generated_scenarios(config: Order) -> HuntResult {
     let started_at = Instant::now();
     let run_count = AtomicU64::new(0);
-    // Skipped seeds do not count.
+    // Seeds that a filter skips do not count, so the sweep gets a larger range, and is stopped after enough runs.
     let has_filter = config.only_on_disk || !config.only.is_empty();
     let candidate_count =
         if has_filter { config.seeds.saturating_mul(CANDIDATES_PER_SEED) } else { config.seeds };
     let candidate_config = Order { seeds: candidate_count, ..config.clone() };
-    let summary = sweep(&candidate_config, |_, _| {
+    let summary = sweep(&candidate_config, |_scenario, _report| {
         let finished_count = run_count.fetch_add(1, Ordering::Relaxed) + 1;
+        // The sweep continues while this returns `true`.
         finished_count < config.seeds
     });
-    let first_violation = summary.violations.first();
-    HuntResult {
+    let mut result = HuntResult {
         seeds: summary.seeds,
-        seed: first_violation.map(|(seed, _)| *seed),
-        rule: first_violation.map(|(_, violation)| violation.rule.to_string()),
         seconds: started_at.elapsed().as_secs_f64(),
         processor_seconds: processor_seconds(),
-        scenario: first_violation
-            .map(|(seed, _)| Scenario::draw_sized(*seed, config.world, config.nodes, &config.without)),
         ..HuntResult::default()
+    };
+    if let Some((seed, violation)) = summary.violations.first() {
+        result.seed = Some(*seed);
+        result.rule = Some(violation.rule.to_string());
+        // The summary does not keep the scenario, so it is generated again.
+        result.scenario = Some(Scenario::draw_sized(*seed, config.world, config.nodes, &config.without));
     }
+    result
 }
 
-/// Runs seeds one by one until one fails. `run_seed` returns the violation of a seed.
+/// Runs seeds one by one until one fails. `run_seed` returns the violation of a seed, whose first line names the invariant.
 pub fn hunt_sequentially(seeds: Range<u64>, run_seed: impl Fn(u64) -> Option<String>) -> HuntResult {
+    // Panics are reported as violations, so they are not printed.
     std::panic::set_hook(Box::new(|_| {}));
     let started_at = Instant::now();
-    let failure = seeds.clone().find_map(|seed| run_seed(seed).map(|violation| (seed, violation)));
-    let first_unused_seed = failure.as_ref().map_or(seeds.end, |(seed, _)| seed + 1);
-    HuntResult {
-        seeds: first_unused_seed - seeds.start,
-        seed: failure.as_ref().map(|(seed, _)| *seed),
-        rule: failure.map(|(_, violation)| violation.lines().next().unwrap_or_default().to_owned()),
-        seconds: started_at.elapsed().as_secs_f64(),
-        processor_seconds: processor_seconds(),
-        ..HuntResult::default()
+    let mut result = HuntResult::default();
+    for seed in seeds {
+        result.seeds += 1;
+        if let Some(violation) = run_seed(seed) {
+            result.seed = Some(seed);
+            result.rule = Some(violation.lines().next().unwrap_or_default().to_owned());
+            break;
+        }
     }
+    result.seconds = started_at.elapsed().as_secs_f64();
+    result.processor_seconds = processor_seconds();
+    result
 }
 
 impl HuntResult {
-    /// Prints the result as one line of JSON. Returns whether no seed has failed.
-    pub fn print(&self) -> Result<bool, String> {
+    pub fn has_found_failure(&self) -> bool {
+        self.seed.is_some()
+    }
+
+    /// Prints the result as one line of JSON. Passes if no seed has failed.
+    pub fn print(&self) -> Result<Status, String> {
         println!("{}", serde_json::to_string(self).map_err(|error| error.to_string())?);
-        Ok(self.seed.is_none())
+        Ok(Status::passed_if(!self.has_found_failure()))
     }
 }
 

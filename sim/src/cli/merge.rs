@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use rivven_sim::cluster::search::shards::{Shard, merge};
 
+use super::Status;
+
 /// The arguments of `merge`.
 #[derive(clap::Args)]
 pub struct Arguments {
@@ -16,7 +18,7 @@ pub struct Arguments {
 }
 
 /// Combines the shards, and evaluates them as one sweep.
-pub fn run(arguments: &Arguments) -> Result<bool, String> {
+pub fn run(arguments: &Arguments) -> Result<Status, String> {
     let read_shard = |path: &PathBuf| {
         Shard::parse(&super::read_text(path)?).map_err(|error| format!("{}: {error}", path.display()))
     };
@@ -28,5 +30,5 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         println!("seed {seed}: VIOLATION {violation}");
     }
     super::sweep::print_summary(&summary, &config, elapsed, arguments.tables);
-    Ok(summary.is_clean(config.world))
+    Ok(Status::passed_if(summary.is_clean(config.world)))
 }

@@ -1,4 +1,4 @@
-//! The commands, each in its own file.
+//! The commands, each in its own file, and the helpers that they share. An error is a message for the user.
 
 pub mod component;
 pub mod explore;
@@ -17,18 +17,35 @@ pub mod sweep;
 pub mod swim;
 pub mod worlds;
 
+use core::ops::Range;
+use std::ffi::OsStr;
 use std::path::Path;
 
 use rivven_sim::checkers::Rule;
 use rivven_sim::scenario::Scenario;
+
+/// The result of a command that has run to its end. It decides the exit code.
+#[derive(Clone, Copy)]
+pub enum Status {
+    Passed,
+    /// The command has found a violation, a coverage gap or another unexpected result.
+    Failed,
+}
+
+impl Status {
+    fn passed_if(condition: bool) -> Status {
+        if condition { Status::Passed } else { Status::Failed }
+    }
+}
 
 /// Returns the source tree from which this binary was built.
 fn project_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap_or(Path::new("."))
 }
 
-/// Returns the current commit of the source tree from which this binary was built, if that tree still exists.
+/// Describes the current commit of the [project](project_root). The text follows the word "commit" in messages.
 pub fn describe_commit() -> String {
+    // Excluding all tags makes git print the hash. `--dirty` is the suffix for uncommitted changes.
     let output = std::process::Command::new("git")
         .arg("-C")
         .arg(project_root())
@@ -44,6 +61,7 @@ pub fn describe_commit() -> String {
 pub fn load_scenario(path: &Path) -> Result<Scenario, String> {
     let file = path.display();
     let text = read_text(path)?;
+    // Some editors begin a file with a byte order mark.
     let text = text.trim_start_matches('\u{feff}');
     let scenario = Scenario::parse(text).map_err(|error| format!("{file}: {error}"))?;
     let warn_of_unknown_field =
@@ -54,12 +72,10 @@ pub fn load_scenario(path: &Path) -> Result<Scenario, String> {
     Ok(scenario)
 }
 
-/// Reads a text file.
 pub fn read_text(path: &Path) -> Result<String, String> {
     std::fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
 }
 
-/// Writes a text to a file.
 pub fn write_text(path: &Path, text: &str) -> Result<(), String> {
     std::fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
@@ -74,15 +90,17 @@ fn write_if_changed(path: &Path, bytes: &[u8]) -> Result<(), String> {
     write_result.map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
-/// Formats the `--ignore` flags for a replay command.
+/// Formats the `--ignore` flags for a replay command, each with a leading space.
 fn ignore_flags(ignored: &[Rule]) -> String {
     ignored.iter().map(|rule| format!(" --ignore {rule}")).collect()
 }
 
-/// Returns the start of a command that runs this program. It keeps the profile, because another one takes minutes to build.
+/// Returns the start of a command that runs this program with the same Cargo profile, which avoids a rebuild of several minutes.
 fn cargo_run_prefix() -> &'static str {
     let program = std::env::current_exe().unwrap_or_default();
-    match program.parent().and_then(|directory| directory.file_name()?.to_str()) {
+    // The program is in `target/PROFILE`.
+    let profile_directory = program.parent().and_then(Path::file_name).and_then(OsStr::to_str);
+    match profile_directory {
         Some("debug") => "cargo run --bin rivven-sim --",
         Some("full") => "cargo run --profile full --bin rivven-sim --",
         Some("quick") => "cargo run --profile quick -p rivven-sim --",
@@ -91,8 +109,8 @@ fn cargo_run_prefix() -> &'static str {
     }
 }
 
-/// Returns the seeds that start at `first_seed`.
-fn seed_range(first_seed: u64, seed_count: u64) -> Result<core::ops::Range<u64>, &'static str> {
+/// Returns the range of `seed_count` seeds from `first_seed` on. Fails if it is empty or overflows.
+fn seed_range(first_seed: u64, seed_count: u64) -> Result<Range<u64>, &'static str> {
     match first_seed.checked_add(seed_count) {
         Some(end) if seed_count > 0 => Ok(first_seed..end),
         Some(_) | None => Err("--seeds must be at least 1, and the last seed must fit into 64 bits"),

@@ -7,7 +7,9 @@ use std::time::Instant;
 
 use rivven_sim::cluster::releases::{Release, upgrade};
 use rivven_sim::kit::search::{UNSHARDED, each_seed, processors};
-use rivven_sim::world::{Options, run as run_scenario};
+use rivven_sim::world::{self, Options};
+
+use super::Status;
 
 /// The arguments of `releases`.
 #[derive(clap::Args)]
@@ -29,7 +31,7 @@ pub struct Arguments {
 /// Commits of the releases whose data and messages this version understands.
 const RELEASE_COMMITS: [&str; 5] = ["6dd7fb8", "eb9ebe3", "e801d50", "89d4a56", "f48c68a"];
 
-/// Manifest of the program that runs a node of a release.
+/// Manifest of the program that runs a node of a release. The directory `tree` has the sources of that release.
 const MANIFEST: &str = r#"[package]
 name = "released-node"
 edition = "2024"
@@ -47,24 +49,25 @@ serde = { version = "1", features = ["derive"] }
 exclude = ["tree"]
 "#;
 
-/// Runs the seeds with each release. Returns whether all invariants held.
-pub fn run(arguments: &Arguments) -> Result<bool, String> {
+/// Runs the seeds with each release. Passes if each release had at least one upgrade, and all invariants held.
+pub fn run(arguments: &Arguments) -> Result<Status, String> {
     let seeds_end =
         arguments.from.checked_add(arguments.seeds).ok_or("--from plus --seeds must fit into 64 bits")?;
     let jobs = arguments.jobs.unwrap_or_else(processors);
     let requested_commits: Vec<&str> = arguments.release.iter().map(String::as_str).collect();
-    let mut has_passed = true;
     let commits = if requested_commits.is_empty() { &RELEASE_COMMITS[..] } else { &requested_commits };
+    let mut has_passed = true;
     for commit in commits {
         let release = build_release(commit)?;
         let started_at = Instant::now();
         let upgrade_count = AtomicU64::new(0);
         let violation_count = AtomicU64::new(0);
+        // The closure always returns `true`, so that all seeds run.
         each_seed(arguments.from..seeds_end, UNSHARDED, jobs, |seed| {
             let Some(scenario) = upgrade(seed) else { return true };
             let options = Options { release: Some(release.clone()), is_untraced: true, ..Options::default() };
             upgrade_count.fetch_add(1, Ordering::Relaxed);
-            if let Some(violation) = run_scenario(&scenario, options).violation {
+            if let Some(violation) = world::run(&scenario, options).violation {
                 println!("{commit}, seed {seed}: VIOLATION {violation}");
                 println!("  replay: rivven-sim dev releases --release {commit} --from {seed} --seeds 1");
                 violation_count.fetch_add(1, Ordering::Relaxed);
@@ -81,7 +84,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
             has_passed = false;
         }
     }
-    Ok(has_passed)
+    Ok(Status::passed_if(has_passed))
 }
 
 /// Builds the program that runs a node of a release, and returns it with its feature level.
@@ -107,16 +110,11 @@ fn build_release(commit: &str) -> Result<Release, String> {
         .or_else(|_| super::read_text(&release_tree.join("src/application/state_machine/mod.rs")))?;
     let target_directory = root.join("target/releases/build");
     let mut cargo = Command::new("cargo");
-    cargo.current_dir(&directory).args([
-        "rustc",
-        "--quiet",
-        "--release",
-        "--bin",
-        "released_node",
-        "--target-dir",
-    ]);
-    cargo.arg(&target_directory).arg("--").args(["--cap-lints", "allow"]);
-    // The program adapts to a release whose trait lacks one of these methods.
+    cargo.current_dir(&directory).args(["rustc", "--quiet", "--release", "--bin", "released_node"]);
+    cargo.arg("--target-dir").arg(&target_directory);
+    // All further arguments are for rustc.
+    cargo.args(["--", "--cap-lints", "allow"]);
+    // If the trait of the release lacks a method, a `cfg` flag keeps the program from implementing it.
     for (trait_method, cfg_if_missing) in
         [("fn apply_in", "first_release"), ("fn rules", "unversioned"), ("fn authorizer", "unrestricted")]
     {
@@ -126,14 +124,15 @@ fn build_release(commit: &str) -> Result<Release, String> {
     }
     eprintln!("building a node of {commit}");
     run_to_success(&mut cargo)?;
+    // All releases share the target directory, so the next build overwrites this executable.
     let program = directory.join("released_node");
     std::fs::copy(target_directory.join("release/released_node"), &program)
         .map_err(|error| error.to_string())?;
-    query_feature_level(program)
+    query_release(program)
 }
 
-/// Asks the program for the feature level of its release.
-fn query_feature_level(program: PathBuf) -> Result<Release, String> {
+/// Asks the program for its feature level, which is the version of the protocol that it speaks, and returns its release.
+fn query_release(program: PathBuf) -> Result<Release, String> {
     let output = Command::new(&program).arg("feature-level").output().map_err(|error| error.to_string())?;
     let parsed_level = String::from_utf8_lossy(&output.stdout).trim().parse();
     let feature_level = parsed_level
@@ -141,22 +140,23 @@ fn query_feature_level(program: PathBuf) -> Result<Release, String> {
     Ok(Release { program, feature_level })
 }
 
-/// Copies the files of a commit into a directory.
+/// Copies the files of a commit into a directory, with `git archive | tar -x`.
 fn extract_commit(root: &Path, commit: &str, release_tree: &Path) -> Result<(), String> {
     let mut git = Command::new("git");
     git.current_dir(root).args(["archive", commit]).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut archive = git.spawn().map_err(|error| format!("cannot start git: {error}"))?;
-    let archive_stream = archive.stdout.take().map_or_else(Stdio::null, Stdio::from);
-    let unpack_result =
-        run_to_success(Command::new("tar").arg("-x").arg("-C").arg(release_tree).stdin(archive_stream));
-    let output = archive.wait_with_output().map_err(|error| error.to_string())?;
-    if output.status.success() {
-        return unpack_result;
+    let mut git_process = git.spawn().map_err(|error| format!("cannot start git: {error}"))?;
+    let archive = git_process.stdout.take().map_or_else(Stdio::null, Stdio::from);
+    let tar_result = run_to_success(Command::new("tar").arg("-x").arg("-C").arg(release_tree).stdin(archive));
+    let git_output = git_process.wait_with_output().map_err(|error| error.to_string())?;
+    // If git fails, tar fails as well, so the error of git comes first.
+    if !git_output.status.success() {
+        let stderr = String::from_utf8_lossy(&git_output.stderr);
+        return Err(format!("git has no commit {commit}; fetch the whole history: {stderr}"));
     }
-    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    Err(format!("git has no commit {commit}; fetch the whole history: {stderr}"))
+    tar_result
 }
 
+/// Runs a command. If it fails, the error is its standard error.
 fn run_to_success(command: &mut Command) -> Result<(), String> {
     let output = command.output().map_err(|error| format!("cannot start {command:?}: {error}"))?;
     if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy_owned(output.stderr)) }

@@ -9,6 +9,7 @@ use rivven_sim::kit::trace::Trace;
 use rivven_sim::scenario::Scenario;
 use rivven_sim::world::{self, Options, Report};
 
+use super::Status;
 use super::source::Source;
 
 /// The arguments of `report`.
@@ -27,34 +28,39 @@ pub struct Arguments {
 }
 
 /// Runs a scenario and draws it. A violation is not a failure of this command, whose purpose is to explain it.
-pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let picture = Arc::new(Mutex::new(Picture::new(arguments.events)));
+pub fn run(arguments: &Arguments) -> Result<Status, String> {
+    let events_max = arguments.events;
+    let timeline = Arc::new(Mutex::new(Picture::new(events_max)));
     if let Some(path) = &arguments.flight.flight {
-        let trace = Trace::new(None, Some(Arc::clone(&picture)));
+        let text_writer = None;
+        let trace = Trace::new(text_writer, Some(Arc::clone(&timeline)));
         let caption = super::flight::replay_and_print(path, &arguments.flight, trace)?.caption;
-        return write_html(arguments, &lock(&picture), &caption);
+        return write_html(arguments, &lock(&timeline), &caption);
     }
     let scenario = arguments.source.scenario()?;
-    let options = Options { picture: Some(Arc::clone(&picture)), ..arguments.source.variation.options() };
+    let options = Options { picture: Some(Arc::clone(&timeline)), ..arguments.source.variation.options() };
     let report = world::run(&scenario, options);
-    let picture = lock(&picture);
+    let timeline = lock(&timeline);
     if let Some(violation) = &report.violation {
         println!("VIOLATION {violation}");
     }
-    write_html(arguments, &picture, &caption(arguments, &scenario, &report, picture.events()))
+    let caption = describe_run(arguments, &scenario, &report, timeline.events());
+    write_html(arguments, &timeline, &caption)
 }
 
-fn write_html(arguments: &Arguments, picture: &Picture, caption: &Caption) -> Result<bool, String> {
-    super::write_text(&arguments.out, &html(picture, caption))?;
-    let drawn_count = picture.events().min(arguments.events);
-    println!("{drawn_count} of {} events are drawn in {}", picture.events(), arguments.out.display());
-    Ok(true)
+fn write_html(arguments: &Arguments, timeline: &Picture, caption: &Caption) -> Result<Status, String> {
+    super::write_text(&arguments.out, &html(timeline, caption))?;
+    let event_count = timeline.events();
+    let drawn_count = event_count.min(arguments.events);
+    println!("{drawn_count} of {event_count} events are drawn in {}", arguments.out.display());
+    Ok(Status::Passed)
 }
 
-fn caption(arguments: &Arguments, scenario: &Scenario, report: &Report, event_count: usize) -> Caption {
+/// Returns the text above the timeline. `event_count` includes the events that are not drawn.
+fn describe_run(arguments: &Arguments, scenario: &Scenario, report: &Report, event_count: usize) -> Caption {
     let Scenario { seed, world, shape, faults, .. } = scenario;
     let command_counts = report.history.counts();
-    let command = arguments.source.replay_command(scenario);
+    let replay_command = arguments.source.replay_command(scenario);
     let mut description_lines = vec![
         format!("{} nodes, {} clients, commit {}", shape.nodes, shape.clients, super::describe_commit()),
         format!(
@@ -77,5 +83,10 @@ fn caption(arguments: &Arguments, scenario: &Scenario, report: &Report, event_co
         .violation
         .as_ref()
         .map(|violation| Verdict { rule: violation.rule.to_string(), text: violation.what.clone() });
-    Caption { title: format!("seed {seed} in the {world} world"), command, about: description_lines, verdict }
+    Caption {
+        title: format!("seed {seed} in the {world} world"),
+        command: replay_command,
+        about: description_lines,
+        verdict,
+    }
 }

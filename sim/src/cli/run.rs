@@ -10,6 +10,7 @@ use rivven_sim::scenario::Scenario;
 use rivven_sim::workload::default_app::DefaultApp;
 use rivven_sim::world::{self, Options, Report};
 
+use super::Status;
 use super::source::Source;
 
 /// The arguments of `run`.
@@ -54,7 +55,7 @@ struct Outputs {
 }
 
 /// Runs one seed.
-pub fn run(Arguments { source, save, outputs }: Arguments) -> Result<bool, String> {
+pub fn run(Arguments { source, save, outputs }: Arguments) -> Result<Status, String> {
     let scenario = source.scenario()?;
     if let Some(path) = &save {
         super::write_text(path, &scenario.to_text())?;
@@ -62,11 +63,13 @@ pub fn run(Arguments { source, save, outputs }: Arguments) -> Result<bool, Strin
     run_and_print(&scenario, &source.variation.ignore, &outputs, &source.replay_command(&scenario))
 }
 
-/// Runs a scenario file, or replays a flight.
-pub fn replay(arguments: ReplayArguments) -> Result<bool, String> {
+/// Runs a scenario file, or replays a flight recording.
+pub fn replay(arguments: ReplayArguments) -> Result<Status, String> {
     if let Some(path) = &arguments.flight.flight {
-        let trace = Trace::new(trace_writer(&arguments.outputs)?, None);
-        return Ok(super::flight::replay_and_print(path, &arguments.flight, trace)?.has_passed);
+        let timeline = None;
+        let trace = Trace::new(trace_writer(&arguments.outputs)?, timeline);
+        let result = super::flight::replay_and_print(path, &arguments.flight, trace)?;
+        return Ok(Status::passed_if(result.has_passed));
     }
     let Some(file) = &arguments.file else { return Err("specify a scenario file or --flight".to_owned()) };
     let ignore_flags = super::ignore_flags(&arguments.ignore);
@@ -74,6 +77,7 @@ pub fn replay(arguments: ReplayArguments) -> Result<bool, String> {
     run_and_print(&super::load_scenario(file)?, &arguments.ignore, &arguments.outputs, &replay_command)
 }
 
+/// Creates the file of `--trace`, if that flag is set.
 fn trace_writer(outputs: &Outputs) -> Result<Option<Box<dyn Write + Send>>, String> {
     let Some(path) = &outputs.trace else { return Ok(None) };
     Ok(Some(Box::new(create_file(path)?)))
@@ -81,21 +85,22 @@ fn trace_writer(outputs: &Outputs) -> Result<Option<Box<dyn Write + Send>>, Stri
 
 fn run_and_print(
     scenario: &Scenario,
-    ignored: &[Rule],
+    ignored_rules: &[Rule],
     outputs: &Outputs,
     replay_command: &str,
-) -> Result<bool, String> {
+) -> Result<Status, String> {
     let trace = trace_writer(outputs)?;
-    let ignored = ignored.iter().copied().collect();
+    let ignored = ignored_rules.iter().copied().collect();
     let report = world::run(scenario, Options { ignored, trace, ..Options::default() });
     if let Some(path) = &outputs.history {
         let mut file = create_file(path)?;
+        // The simulated application formats the commands and their results.
         let app = DefaultApp::new(&scenario.shape);
         let write_result = report.history.write(&app, &mut file).and_then(|()| file.flush());
         write_result.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
     }
     print_report(scenario, &report, replay_command);
-    Ok(report.violation.is_none())
+    Ok(Status::passed_if(report.violation.is_none()))
 }
 
 fn create_file(path: &Path) -> Result<BufWriter<File>, String> {
@@ -106,8 +111,9 @@ fn create_file(path: &Path) -> Result<BufWriter<File>, String> {
 fn print_report(scenario: &Scenario, report: &Report, replay_command: &str) {
     let Scenario { seed, world, shape, faults, .. } = scenario;
     println!("seed {seed}, {world} world: {} nodes, {} clients", shape.nodes, shape.clients);
+    let format_seconds = |millis: u64| format!("{:>3}.{:03}s", millis / 1000, millis % 1000);
+    // Each window is a fault with its ID, its start and its end.
     for window in faults {
-        let format_seconds = |millis: u64| format!("{:>3}.{:03}s", millis / 1000, millis % 1000);
         let effect_marker = if report.effects.had(window.id) { ' ' } else { '-' };
         println!(
             " {effect_marker}{:>5} {} to {}  {}",
@@ -133,7 +139,8 @@ fn print_report(scenario: &Scenario, report: &Report, replay_command: &str) {
         report.elections,
         report.restarts
     );
-    if report.forgiven {
+    let had_intolerable_fault = report.forgiven;
+    if had_intolerable_fault {
         println!(
             "a disk lost synced data, or another fault that Raft does not tolerate occurred; most invariants were not checked after it"
         );

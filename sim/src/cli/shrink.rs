@@ -8,6 +8,7 @@ use rivven_sim::kit::search::processors;
 use rivven_sim::scenario::Scenario;
 use rivven_sim::world::{self, Options};
 
+use super::Status;
 use super::source::Source;
 
 /// The arguments of `shrink`.
@@ -32,14 +33,15 @@ pub struct Arguments {
     blame: bool,
 }
 
-/// Shrinks a scenario and prints the result.
-pub fn run(arguments: &Arguments) -> Result<bool, String> {
+/// Shrinks a scenario and prints the result. Passes only if the scenario has no violation.
+pub fn run(arguments: &Arguments) -> Result<Status, String> {
     let scenario = arguments.source.scenario()?;
     let variation = &arguments.source.variation;
     let path = arguments.save.clone().unwrap_or_else(|| format!("shrunk-{}.json", scenario.seed).into());
     let run_scenario =
         |scenario: &Scenario| world::run(scenario, Options { is_untraced: true, ..variation.options() });
     let save_result = RefCell::new(Ok(()));
+    // Saves each smaller scenario, and returns whether shrinking should continue.
     let save_best = |best: &Shrunk| {
         eprintln!("run {}: {}", best.runs, describe_size(&best.scenario));
         *save_result.borrow_mut() = super::write_text(&path, &best.scenario.to_text());
@@ -48,13 +50,14 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let jobs = arguments.jobs.unwrap_or_else(processors);
     let Some(shrunk) = shrink_in_parallel(&scenario, arguments.runs, jobs, &run_scenario, &save_best) else {
         println!("no violation: there is nothing to shrink");
-        return Ok(true);
+        return Ok(Status::Passed);
     };
     save_result.into_inner()?;
     if arguments.blame {
-        for (window, violation) in blame(&scenario, &run_scenario) {
-            let fails_same_rule = violation.is_some_and(|violation| violation.rule == shrunk.violation.rule);
-            let verdict = if fails_same_rule { "also fails without" } else { "NEEDS" };
+        for (window, violation_without_fault) in blame(&scenario, &run_scenario) {
+            let violates_same_rule =
+                violation_without_fault.is_some_and(|violation| violation.rule == shrunk.violation.rule);
+            let verdict = if violates_same_rule { "also fails without" } else { "NEEDS" };
             println!("{verdict} {:>3}  {}", window.id, window.fault);
         }
     }
@@ -68,9 +71,9 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     for window in &shrunk.scenario.faults {
         println!("  {:>6} to {:>6} ms  {}", window.begins, window.ends, window.fault);
     }
-    let flags = super::ignore_flags(&variation.ignore);
-    println!("replay: {} replay {}{flags}", super::cargo_run_prefix(), path.display());
-    Ok(false)
+    let ignore_flags = super::ignore_flags(&variation.ignore);
+    println!("replay: {} replay {}{ignore_flags}", super::cargo_run_prefix(), path.display());
+    Ok(Status::Failed)
 }
 
 fn describe_size(scenario: &Scenario) -> String {

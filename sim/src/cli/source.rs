@@ -1,4 +1,7 @@
 //! The arguments that select a scenario, which several commands share.
+//!
+//! A *scenario* is a seed with its cluster and its fault plan. Its *world* is the simulation that runs it: `pure` drives the
+//! sans-IO nodes directly, and `turmoil` runs them with the production driver and QUIC.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -39,7 +42,7 @@ pub struct Variation {
 }
 
 impl Source {
-    /// Draws or loads the scenario.
+    /// Loads the scenario from the file of `--plan`, or else generates it from the seed.
     pub fn scenario(&self) -> Result<Scenario, String> {
         let variation = &self.variation;
         let Some(path) = &self.plan else {
@@ -61,8 +64,11 @@ impl Source {
 
     /// Returns the command that runs this scenario again.
     pub fn replay_command(&self, scenario: &Scenario) -> String {
-        let plan = self.plan.as_ref().map(|path| format!(" --plan {}", path.display())).unwrap_or_default();
-        self.variation.replay_command(scenario) + &plan
+        let mut command = self.variation.replay_command(scenario);
+        if let Some(path) = &self.plan {
+            command += &format!(" --plan {}", path.display());
+        }
+        command
     }
 }
 
@@ -75,12 +81,12 @@ impl Variation {
         self.without.iter().copied().collect()
     }
 
-    /// Returns the options of a run that writes no files.
+    /// Returns the default options of a run, with the invariants that `--ignore` disables.
     pub fn options(&self) -> Options {
         Options { ignored: self.ignore.iter().copied().collect(), ..Options::default() }
     }
 
-    /// Checks that the world can have this number of nodes.
+    /// Checks that the world supports the number of `--nodes`.
     pub fn check_node_count(&self) -> Result<(), String> {
         let world = self.world();
         let nodes_max = Scenario::nodes_max(world);
@@ -92,14 +98,16 @@ impl Variation {
         Ok(())
     }
 
-    /// Returns the command that runs a seed again.
+    /// Returns the command that runs the seed of a scenario again with these flags.
     pub fn replay_command(&self, scenario: &Scenario) -> String {
         let mut command =
             format!("{} run --seed {} --world {}", super::cargo_run_prefix(), scenario.seed, scenario.world);
         if let Some(nodes) = self.nodes {
             command += &format!(" --nodes {nodes}");
         }
-        command.extend(self.without.iter().map(|kind| format!(" --without {kind}")));
+        for kind in &self.without {
+            command += &format!(" --without {kind}");
+        }
         command + &super::ignore_flags(&self.ignore)
     }
 }

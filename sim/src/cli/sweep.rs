@@ -1,4 +1,7 @@
 //! `sweep`: runs many seeds, and prints their violations, speed and coverage.
+//!
+//! A coverage *mark* names a rare situation that some seed should reach. A *rule* is an invariant, which *judges* a run if it has
+//! checked at least one case in it. An *exemption* is a documented reason to skip a case.
 
 use core::time::Duration;
 use std::io::IsTerminal;
@@ -16,7 +19,11 @@ use rivven_sim::kit::search::processors;
 use rivven_sim::kit::trace::TRACE_FORMAT;
 use rivven_sim::scenario::WorldKind;
 
+use super::Status;
 use super::source::Variation;
+
+/// Time after which a sweep without a terminal begins to print its progress.
+const PROGRESS_DELAY: Duration = Duration::from_secs(30);
 
 /// The arguments of `sweep`.
 #[derive(clap::Parser)]
@@ -63,11 +70,10 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// Returns the parameters of a sweep of this many seeds.
+    /// Validates the arguments, and returns the configuration of a sweep of this many seeds.
     pub fn sweep_config(&self, seed_count: u64) -> Result<Order, String> {
-        // Only the first seed must exist: a sweep with a time limit may ask for more seeds than fit into 64 bits.
-        let checked_seed_count = seed_count.min(1);
-        super::seed_range(self.from, checked_seed_count)?;
+        // Check only that there is a first seed. A sweep with a time limit may ask for more seeds than fit into 64 bits.
+        super::seed_range(self.from, seed_count.min(1))?;
         self.variation.check_node_count()?;
         let world = self.variation.world();
         if let Some(kind) = self.only.iter().find(|kind| !kind.is_of(world)) {
@@ -88,16 +94,16 @@ impl Selection {
 
 /// Parses a number of minutes, which may have a fraction.
 pub fn parse_minutes(text: &str) -> Result<Duration, &'static str> {
-    let duration =
-        text.parse().ok().and_then(|minutes: f64| Duration::try_from_secs_f64(minutes * 60.0).ok());
-    duration.ok_or("expected a number of minutes, such as 10 or 2.5")
+    const ERROR: &str = "expected a number of minutes, such as 10 or 2.5";
+    let minutes: f64 = text.parse().map_err(|_| ERROR)?;
+    Duration::try_from_secs_f64(minutes * 60.0).map_err(|_| ERROR)
 }
 
-/// Runs the sweep. Returns whether it is clean: without a violation or a gap in its required coverage.
-pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let config = arguments.selection.sweep_config(arguments.seeds)?;
-    let config = Order { shard: arguments.shard, has_hashes: arguments.hashes, ..config };
-    let (_, shard_count) = config.shard;
+/// Runs the sweep. Passes if it has neither a violation nor a gap in its required coverage.
+pub fn run(arguments: &Arguments) -> Result<Status, String> {
+    let unsharded_config = arguments.selection.sweep_config(arguments.seeds)?;
+    let config = Order { shard: arguments.shard, has_hashes: arguments.hashes, ..unsharded_config };
+    let (_shard_number, shard_count) = config.shard;
     let seeds_in_shard = config.seeds / shard_count;
     let bar = progress_bar(seeds_in_shard)?;
     let started_at = Instant::now();
@@ -132,23 +138,22 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     print_summary(&summary, &config, started_at.elapsed(), arguments.tables);
     let is_clean = summary.is_clean(config.world);
     if let Some(path) = &arguments.save {
-        let is_complete = !has_hit_time_limit.into_inner();
         let shard = Shard {
             commit: super::describe_commit(),
             order: config,
-            is_whole: is_complete,
+            is_whole: !has_hit_time_limit.into_inner(),
             took: started_at.elapsed(),
             summary,
         };
         super::write_text(path, &shard.to_text())?;
     }
-    Ok(is_clean)
+    Ok(Status::passed_if(is_clean))
 }
 
-/// Prints a line for each tenth of a long sweep, if standard error is not a terminal.
+/// Prints a line after each tenth of a long sweep. This replaces the progress bar if there is no terminal.
 fn print_progress(finished_count: u64, seed_count: u64, elapsed: Duration) {
     let report_interval = (seed_count / 10).max(1);
-    if finished_count.is_multiple_of(report_interval) && elapsed >= Duration::from_secs(30) {
+    if finished_count.is_multiple_of(report_interval) && elapsed >= PROGRESS_DELAY {
         let rate = to_f64(finished_count) / elapsed.as_secs_f64();
         eprintln!("{finished_count} of {seed_count} seeds, {rate:.1} seeds/s");
     }
@@ -165,24 +170,24 @@ fn progress_bar(seed_count: u64) -> Result<ProgressBar, String> {
 
 /// Prints the result of a sweep. The last five lines are its totals.
 pub fn print_summary(summary: &Summary, config: &Order, elapsed: Duration, with_tables: bool) {
-    let Summary { seeds, counts: command_counts, violations, .. } = summary;
+    let Summary { seeds: seed_count, counts: command_counts, violations, .. } = summary;
     if with_tables {
         print_tables(summary, config.world);
     }
-    let must_reach_full_coverage = summary.is_covering();
-    if must_reach_full_coverage {
+    if summary.is_covering() {
         print_coverage_gaps(summary, config.world);
     }
     let real_seconds = elapsed.as_secs_f64();
     let simulated_seconds = summary.simulated.as_secs_f64();
     println!(
-        "{seeds} seeds in {real_seconds:.1} s, {} world from seed {}: {:.1} seeds/s, {:.0} simulated seconds per second",
+        "{seed_count} seeds in {real_seconds:.1} s, {} world from seed {}: {:.1} seeds/s, {:.0} simulated seconds per second",
         config.world,
         config.from,
-        to_f64(*seeds) / real_seconds,
+        to_f64(*seed_count) / real_seconds,
         simulated_seconds / real_seconds
     );
-    let per_seed = |count: u64| to_f64(count) / to_f64((*seeds).max(1));
+    // A filter may have skipped all seeds, so avoid a division by zero.
+    let per_seed = |count: u64| to_f64(count) / to_f64((*seed_count).max(1));
     println!(
         "average per seed: {:.1} faults that had an effect, {:.1} elections, {:.1} restarts",
         per_seed(summary.effective_faults),
@@ -194,12 +199,14 @@ pub fn print_summary(summary: &Summary, config: &Order, elapsed: Duration, with_
         command_counts.done, command_counts.failed, command_counts.unknown
     );
     let mark_count = Mark::ALL.iter().filter(|mark| mark.is_of(config.world)).count();
+    let reached_mark_count = mark_count - summary.unreached_marks(config.world).len();
+    let checked_rule_count = Rule::ALL.iter().filter(|rule| summary.tally.judged(**rule).runs > 0).count();
+    let applied_exemption_count =
+        Exemption::ALL.iter().filter(|exemption| summary.tally.exempted(**exemption).runs > 0).count();
     println!(
-        "coverage: {} of {mark_count} marks, {} of {} invariants; {} exemptions applied (see --tables)",
-        mark_count - summary.unreached_marks(config.world).len(),
-        Rule::ALL.iter().filter(|rule| summary.tally.judged(**rule).runs > 0).count(),
-        Rule::ALL.len(),
-        Exemption::ALL.iter().filter(|exemption| summary.tally.exempted(**exemption).runs > 0).count()
+        "coverage: {reached_mark_count} of {mark_count} marks, {checked_rule_count} of {} invariants; \
+         {applied_exemption_count} exemptions applied (see --tables)",
+        Rule::ALL.len()
     );
     let failing_seeds: Vec<String> = violations.iter().map(|(seed, _)| seed.to_string()).collect();
     if failing_seeds.is_empty() {
@@ -211,7 +218,8 @@ pub fn print_summary(summary: &Summary, config: &Order, elapsed: Duration, with_
 
 fn print_tables(summary: &Summary, world: WorldKind) {
     println!("effects of the faults:");
-    for kind in &summary.planned {
+    let planned_fault_kinds = &summary.planned;
+    for kind in planned_fault_kinds {
         println!("  {:<18} {:>12}", kind.name(), summary.effects.of(*kind));
     }
     println!("coverage marks:");
@@ -219,17 +227,18 @@ fn print_tables(summary: &Summary, world: WorldKind) {
         println!("  {:<60} {:>12}", mark.to_string(), summary.marks.of(*mark));
     }
     print_rule_counts(summary);
-    if summary.forgiven > 0 {
+    let Summary { forgiven: data_loss_run_count, undecided: undecided_run_count, .. } = *summary;
+    if data_loss_run_count > 0 {
         println!(
-            "in {} runs a disk lost synced data, which Raft does not tolerate; most checks were skipped",
-            summary.forgiven
+            "in {data_loss_run_count} runs a disk lost synced data, which Raft does not tolerate; most checks were skipped"
         );
     }
-    if summary.undecided > 0 {
-        println!("in {} runs the linearizability check reached its step limit", summary.undecided);
+    if undecided_run_count > 0 {
+        println!("in {undecided_run_count} runs the linearizability check reached its step limit");
     }
 }
 
+/// Prints in how many runs and cases each rule was checked, and each exemption was applied.
 fn print_rule_counts(summary: &Summary) {
     println!("{:<72} {:>8} {:>12}", "judged by each rule:", "runs", "cases");
     for rule in Rule::ALL {

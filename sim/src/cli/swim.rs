@@ -1,4 +1,6 @@
 //! `swim`: measures SWIM membership alone, and prints the results beside the expected values.
+//!
+//! Each row of the output is a [`Gate`]: a measured value with the bound that it must meet.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -7,13 +9,19 @@ use std::time::Instant;
 use clap::ValueEnum;
 use rivven_cluster::primitives::saturating_u32;
 use rivven_sim::components::swim::chaos;
-use rivven_sim::components::swim::theory::{
-    self, Gate, detection, dissemination, false_deaths, false_suspicions, join, lifeguard, merge, pause,
-    quiet_load,
-};
+use rivven_sim::components::swim::theory::{self, Gate};
 use rivven_sim::components::swim::world::{Setting, World};
 
+use super::Status;
 use super::component::{Component, SeedArguments};
+
+/// A cluster with more members than this gets fewer repetitions, because each takes long.
+const SMALL_CLUSTER_MEMBERS_MAX: usize = 5000;
+/// Maximum number of survivors of a mass failure. Each survivor suspects all other members, which takes much memory.
+const SURVIVORS_MAX: usize = 500;
+/// Shortest real time of the speed measurement. A small cluster simulates ten seconds in a few milliseconds, which is too
+/// short to measure.
+const SPEED_MEASUREMENT_MIN: Duration = Duration::from_secs(2);
 
 /// The arguments of `swim`.
 #[derive(clap::Args)]
@@ -56,20 +64,14 @@ enum Measurement {
     Churn,
 }
 
-/// Runs the measurements. Returns whether all results are as expected.
-pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let Arguments {
-        members: member_count,
-        crashes: crash_count,
-        long: includes_long_experiments,
-        only: ref selected_measurements,
-        ..
-    } = *arguments;
-    let seed = arguments.seeds.seed;
-    // With seeds, the command tests SWIM under random faults instead of measuring it.
+/// Runs the measurements. Passes if all results are as expected.
+pub fn run(arguments: &Arguments) -> Result<Status, String> {
+    // With a flag such as `--seeds`, the command tests SWIM under random faults instead of measuring it.
     if arguments.seeds.has_any_run_flag() {
         return arguments.seeds.run(&Component::new("swim", &chaos::run_seed));
     }
+    let member_count = arguments.members;
+    let seed = arguments.seeds.seed;
     if member_count < 4 {
         return Err(format!("--members must be at least 4, but is {member_count}"));
     }
@@ -84,32 +86,31 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
             }
         }
     };
-    let all_measurements = Measurement::value_variants().iter();
-    for measurement in all_measurements
-        .filter(|measurement| selected_measurements.is_empty() || selected_measurements.contains(measurement))
-    {
-        print_rows(measure(*measurement, member_count, seed, crash_count));
+    for measurement in Measurement::value_variants() {
+        if arguments.only.is_empty() || arguments.only.contains(measurement) {
+            print_rows(measure(*measurement, member_count, seed, arguments.crashes));
+        }
     }
-    if includes_long_experiments {
-        const MEMBERS: usize = 100;
+    if arguments.long {
+        const MEMBER_COUNT: usize = 100;
+        // The simulated hours, summed over all members.
         const MEMBER_HOURS: u64 = 300;
-        const FAILURES_MIN: u64 = 2000;
-        const PAUSES: u64 = 20;
-        print_rows(
-            [10, 20].map(|loss_percent| false_deaths(MEMBERS, loss_percent, MEMBER_HOURS, seed)).to_vec(),
-        );
-        print_rows(
-            [5, 10, 20, 30].map(|loss_percent| false_suspicions(loss_percent, FAILURES_MIN, seed)).to_vec(),
-        );
-        print_rows(vec![pause(MEMBERS, PAUSES, seed)]);
-        print_rows(lifeguard(seed));
+        const FAILED_PROBES_MIN: u64 = 2000;
+        const PAUSE_COUNT: u64 = 20;
+        let false_deaths =
+            |loss_percent| theory::false_deaths(MEMBER_COUNT, loss_percent, MEMBER_HOURS, seed);
+        let false_suspicions = |loss_percent| theory::false_suspicions(loss_percent, FAILED_PROBES_MIN, seed);
+        print_rows([10, 20].map(false_deaths).to_vec());
+        print_rows([5, 10, 20, 30].map(false_suspicions).to_vec());
+        print_rows(vec![theory::pause(MEMBER_COUNT, PAUSE_COUNT, seed)]);
+        print_rows(theory::lifeguard(seed));
     }
     if unexpected_count == 0 {
         println!("all results are as expected");
     } else {
         println!("{unexpected_count} results are not as expected");
     }
-    Ok(unexpected_count == 0)
+    Ok(Status::passed_if(unexpected_count == 0))
 }
 
 /// Returns the rows of one measurement.
@@ -119,18 +120,18 @@ fn measure(
     seed: u64,
     crash_count: Option<usize>,
 ) -> Vec<Gate> {
-    let is_large = member_count > 5000;
+    let is_large = member_count > SMALL_CLUSTER_MEMBERS_MAX;
     match measurement {
         Measurement::Speed => vec![measure_speed(member_count, seed)],
-        Measurement::Load => vec![quiet_load(member_count, seed)],
+        Measurement::Load => vec![theory::quiet_load(member_count, seed)],
         Measurement::Detection => {
-            detection(member_count, crash_count.unwrap_or(if is_large { 100 } else { 1500 }), seed)
+            let default_crash_count = if is_large { 100 } else { 1500 };
+            theory::detection(member_count, crash_count.unwrap_or(default_crash_count), seed)
         }
         Measurement::Mass => {
-            // Each survivor suspects all others, which takes too much memory if thousands survive.
-            let candidate_counts = [1, 2, member_count / 10, member_count / 4, member_count / 2].into_iter();
-            let survivor_counts: BTreeSet<usize> =
-                candidate_counts.filter(|survivor_count| (1..=500).contains(survivor_count)).collect();
+            let mut survivor_counts =
+                BTreeSet::from([1, 2, member_count / 10, member_count / 4, member_count / 2]);
+            survivor_counts.retain(|count| (1..=SURVIVORS_MAX).contains(count));
             survivor_counts
                 .into_iter()
                 .map(|survivor_count| theory::mass_failure(member_count, survivor_count, seed))
@@ -138,13 +139,13 @@ fn measure(
         }
         Measurement::News => {
             let repetitions = if is_large { 3 } else { 20 };
-            vec![dissemination(member_count, repetitions, seed)]
+            vec![theory::dissemination(member_count, repetitions, seed)]
         }
-        Measurement::Join => join(member_count, seed),
-        // The longer separation lets each half declare the other one dead.
+        Measurement::Join => theory::join(member_count, seed),
         Measurement::Merge => {
+            // In the longer partition, each half declares the other one dead. It runs only for up to 1000 members.
             let partition_seconds: &[u64] = if member_count <= 1000 { &[60, 150] } else { &[60] };
-            partition_seconds.iter().flat_map(|seconds| merge(member_count, *seconds, seed)).collect()
+            partition_seconds.iter().flat_map(|seconds| theory::merge(member_count, *seconds, seed)).collect()
         }
         Measurement::Churn => {
             let minutes = if is_large { 1 } else { 3 };
@@ -153,42 +154,41 @@ fn measure(
     }
 }
 
-/// Shortest real time of the speed measurement. A small world simulates ten seconds in a few milliseconds, which is too
-/// short to measure.
-const SPEED_MEASUREMENT_MIN: Duration = Duration::from_secs(2);
-
 /// Measures how fast a quiet cluster of this size is simulated.
 fn measure_speed(member_count: usize, seed: u64) -> Gate {
     let mut world = World::new(Setting::new(member_count, seed));
     let warm_up = Duration::from_secs(2);
     world.run_for(warm_up);
     let started_at = Instant::now();
-    let events_before = world.events;
+    let event_count_before = world.events;
     let mut simulated_seconds = 0.0;
     while started_at.elapsed() < SPEED_MEASUREMENT_MIN {
         world.run_for(Duration::from_secs(10));
         simulated_seconds += 10.0;
     }
     let real_seconds = started_at.elapsed().as_secs_f64();
-    // A protocol period lasts one second.
-    let micros_per_member_period =
-        real_seconds * 1e6 / simulated_seconds / f64::from(saturating_u32(member_count));
+    // A protocol period lasts one second, so `simulated_seconds` is also the number of periods.
+    let micros_per_period = real_seconds * 1e6 / simulated_seconds;
+    let micros_per_member_period = micros_per_period / f64::from(saturating_u32(member_count));
     Gate {
         name: "simulated seconds per second, idle".to_owned(),
         expected: "(reported)".to_owned(),
         measured: format!(
             "{:.0}, {} events; {micros_per_member_period:.2} us per member and period, including the simulator; {}",
             simulated_seconds / real_seconds,
-            world.events - events_before,
-            peak_memory()
+            world.events - event_count_before,
+            describe_peak_memory()
         ),
+        // The speed is only reported, and has no bound.
         holds: true,
     }
 }
 
-/// Returns the peak memory of this process, as reported by Linux.
-fn peak_memory() -> String {
+/// Describes the peak resident memory of this process, which Linux reports as `VmHWM`.
+fn describe_peak_memory() -> String {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-    peak.map_or_else(|| "peak memory unknown".to_owned(), |peak| format!("peak memory {}", peak.trim()))
+    match status.lines().find_map(|line| line.strip_prefix("VmHWM:")) {
+        Some(peak) => format!("peak memory {}", peak.trim()),
+        None => "peak memory unknown".to_owned(),
+    }
 }

@@ -5,6 +5,7 @@ use rivven_sim::components::{
     placement, raft, records, stores,
 };
 
+use super::Status;
 use super::component::{Component, SeedArguments};
 
 /// A component world, with its arguments.
@@ -52,8 +53,10 @@ pub enum World {
     Swim(super::swim::Arguments),
 }
 
-/// Runs a world. Returns whether all invariants held.
-pub fn run(world: World) -> Result<bool, String> {
+/// Runs a world. Passes if all invariants held.
+///
+/// Some worlds lower [`Component::coverage_seeds_min`], so that a shorter sweep already has to reach all their coverage marks.
+pub fn run(world: World) -> Result<Status, String> {
     match world {
         World::Replicas(arguments) => super::replicas::run(&arguments),
         World::Stores(seeds) => seeds.run(&Component::new("stores", &stores::run_seed)),

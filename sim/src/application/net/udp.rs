@@ -22,12 +22,14 @@ const DATAGRAM_BYTES_MAX: usize = 65_507;
 /// A simulated `tokio::net::UdpSocket`.
 pub struct UdpSocket {
     context: Arc<Context>,
+    /// ID of the host that owns the socket.
     host: u64,
     socket: SimSocket,
-    /// The address as the program has chosen it, which may be a wildcard.
+    /// The bound address, whose IP may be a wildcard or the loopback address. `socket` always has the IP of the host.
     local_address: SocketAddr,
+    /// `None` until the socket is connected.
     peer: Mutex<Option<SocketAddr>>,
-    /// Held by the one task that waits for a datagram.
+    /// Lets only one task at a time wait for a datagram, because `socket` stores a single waker.
     receive_lock: tokio::sync::Mutex<()>,
 }
 
@@ -55,7 +57,7 @@ impl UdpSocket {
         })
     }
 
-    /// Returns the address to which it is bound. This never fails.
+    /// Returns the address to which the socket is bound. This never fails.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         Ok(self.local_address)
     }
@@ -104,13 +106,15 @@ impl UdpSocket {
             return Err(io::Error::new(ErrorKind::InvalidInput, text));
         }
         self.context.journal.unwind_if_interrupted();
-        let now = self.context.journal.now();
-        self.context.kernel(self.host).record_activity(now);
-        if self.context.host_at(self.host, target.ip()) == Some(self.host) {
+        let now_ms = self.context.journal.now();
+        self.context.kernel(self.host).record_activity(now_ms);
+        let is_to_own_host = self.context.host_at(self.host, target.ip()) == Some(self.host);
+        if is_to_own_host {
             // No fault reaches the loopback interface.
             let from = SocketAddr::new(target.ip(), self.local_address.port());
             let to = SocketAddr::new(ip_address(self.host), target.port());
-            self.context.site.network.datagrams.deliver(from, to, (now + 1) * MILLISECOND, datagram);
+            let due_at_ns = (now_ms + 1) * MILLISECOND;
+            self.context.site.network.datagrams.deliver(from, to, due_at_ns, datagram);
         } else {
             let transmit = Transmit {
                 destination: target,
@@ -126,18 +130,23 @@ impl UdpSocket {
 
     /// Waits for a datagram like [`recv_from`](Self::recv_from), and returns its length.
     pub async fn recv(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        Ok(self.recv_from(buffer).await?.0)
+        let (len, _sender) = self.recv_from(buffer).await?;
+        Ok(len)
     }
 
-    /// Waits for a datagram, and returns its length and its sender. What exceeds the buffer is lost. This never fails.
+    /// Waits for a datagram, and returns its length and its sender. Bytes beyond the buffer are lost. This never fails.
     pub async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
         let _guard = self.receive_lock.lock().await;
         let mut meta = [RecvMeta::default()];
         loop {
             poll_fn(|cx| self.socket.poll_recv(cx, &mut [IoSliceMut::new(buffer)], &mut meta)).await?;
             let RecvMeta { addr: sender, len, .. } = meta[0];
-            let can_reach_socket = !self.local_address.ip().is_loopback() || sender.ip().is_loopback();
-            if can_reach_socket && lock(&self.peer).is_none_or(|peer| peer == sender) {
+            // A socket that is bound to the loopback address does not receive datagrams from the network.
+            if self.local_address.ip().is_loopback() && !sender.ip().is_loopback() {
+                continue;
+            }
+            let accepts_sender = lock(&self.peer).is_none_or(|peer| peer == sender);
+            if accepts_sender {
                 return Ok((len, sender));
             }
         }

@@ -1,4 +1,7 @@
 //! The command line of `mutants`.
+//!
+//! A *mutant* is an injected bug. Its *witness* is a stored run that fails with it, and the *control run* is the same run without
+//! it. The *list* is the file with all mutants.
 
 use core::time::Duration;
 use std::path::PathBuf;
@@ -33,6 +36,7 @@ pub struct Arguments {
     #[arg(long, value_parser = parse_minutes, default_value = "15")]
     pub(super) minutes: Duration,
     /// Maximum number of runs to spend on shrinking a new witness. It is 300 with `--ablate` or `--plans`.
+    // Both flags use the faults of the witness, so they need a minimal one. 0 disables shrinking.
     #[arg(long, default_value_t = 0, default_value_if("ablate", "true", "300"))]
     #[arg(default_value_if("plans", clap::builder::ArgPredicate::IsPresent, "300"))]
     pub(super) runs: u64,

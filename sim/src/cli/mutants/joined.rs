@@ -1,4 +1,4 @@
-//! Puts all mutants of a file into it at once. Each process selects one of them by a variable of its environment.
+//! Compiles all mutants of a file into one program (*mutant schemata*). An environment variable selects one of them at runtime.
 //!
 //! A function with mutants gets one more body for each of them:
 //!
@@ -11,8 +11,8 @@
 //!                                       }
 //! ```
 //!
-//! So the whole list needs one build. That is impossible outside of functions, in `const` functions, and in those that
-//! return an `impl Trait`. In the latter, a mutant that replaces an expression is selected in its place.
+//! So one build suffices for all mutants. A body cannot be duplicated in a `const` function, or in one that returns an
+//! `impl Trait`. In the latter, a mutant can still replace an expression: then only that expression is duplicated.
 
 use core::ops::Range;
 use std::collections::BTreeMap;
@@ -21,18 +21,19 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 use super::list::Mutant;
 
-/// Variable that selects a mutant by its ID. Without it, the program has no mutant.
+/// Environment variable that selects a mutant by its ID. Without it, the program has no mutant.
 pub const MUTANT_VARIABLE: &str = "RIVVEN_MUTANT";
 
 /// A function body or an expression that gets one copy for each of its mutants.
 struct MutatedBody<'a> {
+    /// Its byte range in the original source.
     range: Range<usize>,
     mutants: Vec<&'a Mutant>,
 }
 
 /// Returns the text of a file with these mutants in it.
 pub fn join_mutants(source: &str, mutants: &[&Mutant]) -> Result<String, String> {
-    let mut bodies: BTreeMap<usize, MutatedBody<'_>> = BTreeMap::new();
+    let mut bodies_by_start: BTreeMap<usize, MutatedBody<'_>> = BTreeMap::new();
     for mutant in mutants {
         let replaced_range = mutant.replaced_range_in(source)?;
         let file = mutant.file.display();
@@ -47,55 +48,60 @@ pub fn join_mutants(source: &str, mutants: &[&Mutant]) -> Result<String, String>
                 ));
             }
         };
-        bodies.entry(range.start).or_insert(MutatedBody { range, mutants: Vec::new() }).mutants.push(mutant);
+        let body = bodies_by_start.entry(range.start).or_insert(MutatedBody { range, mutants: Vec::new() });
+        body.mutants.push(mutant);
     }
     let mut joined_source = String::new();
     let mut copied_until = 0;
-    for MutatedBody { range, mutants } in bodies.into_values() {
-        let ids: Vec<&str> = mutants.iter().map(|mutant| mutant.id.as_str()).collect();
-        joined_source += &source[copied_until..range.start];
-        joined_source +=
-            "{ static MUTANT: std::sync::LazyLock<Option<usize>> = std::sync::LazyLock::new(|| {\n";
-        joined_source += &format!(
-            "let id = std::env::var({MUTANT_VARIABLE:?}).ok()?; {ids:?}.iter().position(|it| id == *it) }});\n"
-        );
-        joined_source += "match *MUTANT {\n";
-        for (mutant_index, mutant) in mutants.iter().enumerate() {
-            let replaced_range = mutant.replaced_range_in(source)?;
-            let body_prefix = &source[range.start..replaced_range.start];
-            let body_suffix = &source[replaced_range.end..range.end];
-            joined_source += &format!(
-                "#[allow(warnings)] Some({mutant_index}) => {body_prefix}{}{body_suffix},\n",
-                mutant.replace
-            );
-        }
-        joined_source += &format!("_ => {}\n}} }}", &source[range.clone()]);
-        copied_until = range.end;
+    for body in bodies_by_start.into_values() {
+        joined_source += &source[copied_until..body.range.start];
+        joined_source += &selecting_block(source, &body)?;
+        copied_until = body.range.end;
     }
     Ok(joined_source + &source[copied_until..])
 }
 
-/// Returns the position of the body of the outermost function around `replaced_range`, with its braces. `None` if there is none, or
-/// if it cannot have several bodies.
+/// Returns the block that replaces a body: a `match` with one arm for each mutant, and one for the original.
+fn selecting_block(source: &str, body: &MutatedBody<'_>) -> Result<String, String> {
+    let ids: Vec<&str> = body.mutants.iter().map(|mutant| mutant.id.as_str()).collect();
+    // The generated `MUTANT` is the index in `ids` of the selected mutant, if it belongs to this body.
+    let mut block =
+        "{ static MUTANT: std::sync::LazyLock<Option<usize>> = std::sync::LazyLock::new(|| {\n".to_owned();
+    block += &format!(
+        "let id = std::env::var({MUTANT_VARIABLE:?}).ok()?; {ids:?}.iter().position(|it| id == *it) }});\n"
+    );
+    block += "match *MUTANT {\n";
+    for (index, mutant) in body.mutants.iter().enumerate() {
+        let replaced_range = mutant.replaced_range_in(source)?;
+        let prefix = &source[body.range.start..replaced_range.start];
+        let suffix = &source[replaced_range.end..body.range.end];
+        block += &format!("#[allow(warnings)] Some({index}) => {prefix}{}{suffix},\n", mutant.replace);
+    }
+    block += &format!("_ => {}\n}} }}", &source[body.range.clone()]);
+    Ok(block)
+}
+
+/// Returns the byte range of the body of the outermost function around `replaced_range`, with its braces.
+///
+/// Returns `None` if there is no such function, or if its body cannot be duplicated.
 fn enclosing_function_body(tokens: TokenStream, replaced_range: &Range<usize>) -> Option<Range<usize>> {
+    // Both flags describe the current item, which ends with a semicolon or a block.
     let mut is_function = false;
     let mut needs_single_body = false;
     for token in tokens {
         match token {
             TokenTree::Ident(identifier) if identifier == "fn" => is_function = true,
-            // The arguments are a group of their own, so an `impl` after `fn` belongs to the returned type.
-            TokenTree::Ident(identifier)
-                if identifier == "const" || (identifier == "impl" && is_function) =>
-            {
-                needs_single_body = true
-            }
+            TokenTree::Ident(identifier) if identifier == "const" => needs_single_body = true,
+            // The parameters are a nested group of tokens, so an `impl` after `fn` belongs to the return type.
+            TokenTree::Ident(identifier) if identifier == "impl" && is_function => needs_single_body = true,
             TokenTree::Punct(punct) if punct.as_char() == ';' => {
                 is_function = false;
                 needs_single_body = false;
             }
             TokenTree::Group(group) if group.delimiter() == Delimiter::Brace => {
                 let body = group.span().byte_range();
-                if body.start < replaced_range.start && replaced_range.end < body.end {
+                let contains_replacement = body.start < replaced_range.start && replaced_range.end < body.end;
+                if contains_replacement {
                     if !is_function {
                         // This is a module or an `impl` block.
                         return enclosing_function_body(group.stream(), replaced_range);

@@ -1,4 +1,4 @@
-//! The list of mutants, as `sim/mutants.toml` has it.
+//! Reads the list of mutants, `sim/mutants.toml`.
 
 use core::ops::Range;
 use std::path::{Path, PathBuf};
@@ -13,48 +13,52 @@ use crate::cli::read_text;
 /// The file with all mutants.
 #[derive(Deserialize)]
 struct List {
+    /// The name is singular, because each mutant is a TOML table `[[mutant]]`.
     mutant: Vec<Mutant>,
 }
 
-/// A mutant: a known bug.
+/// A known bug, which a text replacement injects into a source file.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Mutant {
     pub(super) id: String,
-    /// The rule that it breaks.
+    /// Describes, for a reader, the rule that the mutant breaks.
     pub(super) rule: String,
+    /// The source file, relative to the root of the source tree.
     pub(super) file: PathBuf,
     /// Text to replace. The file must contain it exactly once.
     pub(super) find: String,
+    /// The text that replaces `find`.
     pub(super) replace: String,
-    /// Whether both texts are expressions of the same type.
+    /// Whether `find` and `replace` are expressions of the same type. Such a mutant also works in a function that returns an
+    /// `impl Trait`.
     #[serde(default)]
     pub(super) expression: bool,
-    /// The world that detects it: a cluster world, or the arguments of `component`.
+    /// The simulation that detects it: a cluster world (`pure` or `turmoil`), or a subcommand of `component` with its flags.
     pub(super) world: String,
-    /// Whether only a state on disk shows the bug. Other seeds are skipped.
+    /// Whether the bug shows only if the state machine keeps its state on disk. Other seeds are then skipped.
     #[serde(default)]
     pub(super) on_disk: bool,
-    /// Kind of fault that shows the bug. Seeds without one are skipped.
+    /// Kind of fault that shows the bug. Seeds without such a fault are skipped.
     #[serde(default)]
     pub(super) fault: Option<FaultKind>,
-    /// Rules that are not checked, so that later checkers can show what they find.
+    /// Invariants that are not checked, so that the mutant tests a checker that would otherwise come too late.
     #[serde(default)]
     pub(super) ignore: Vec<String>,
-    /// Has no effect: the witness is the regression test.
+    /// An obsolete key, which is accepted and ignored.
     #[serde(default, rename = "regression")]
     pub(super) _regression: IgnoredAny,
 }
 
 impl Mutant {
-    /// Returns whether the runs of its world are scenarios.
+    /// Returns whether its world simulates a whole cluster, and not a single component.
     pub(super) fn has_cluster_world(&self) -> bool {
         [WorldKind::Pure, WorldKind::Turmoil].iter().any(|world| world.to_string() == self.world)
     }
 
-    /// Returns the position of the text that it replaces. A mutant that no longer fits the code is an error.
-    pub(super) fn replaced_range_in(&self, text: &str) -> Result<Range<usize>, String> {
-        let match_starts: Vec<usize> = text.match_indices(&self.find).map(|(start, _)| start).collect();
+    /// Returns the byte range of `find` in the source of the mutant's file. Fails unless it occurs exactly once.
+    pub(super) fn replaced_range_in(&self, source: &str) -> Result<Range<usize>, String> {
+        let match_starts: Vec<usize> = source.match_indices(&self.find).map(|(start, _)| start).collect();
         let [start] = match_starts[..] else {
             return Err(format!(
                 "mutant {} no longer applies: its `find` text occurs {} times in {}, but must occur once",

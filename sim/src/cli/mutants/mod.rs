@@ -1,12 +1,15 @@
 //! `mutants`: tests the simulator itself. It injects known bugs one at a time, and checks that each is detected.
 //!
 //! ```text
-//!   mutants.toml ─► one build with all of them ─► for each mutant: its witness ─► that plan with other seeds ─► new seeds
+//!   mutants.toml ─► one build with all mutants ─► for each mutant, until a run fails:
+//!                                                   1. its stored witness
+//!                                                   2. the fault plan of that witness with other seeds
+//!                                                   3. new seeds
 //! ```
 //!
 //! A mutant is a text replacement, so production code needs no hooks. Its *witness* is a run that fails with it and passes
-//! without it, which also makes that run the regression test of the bug. A change of timing can lead a run past its bug.
-//! `--check` then fails, and `--renew` finds another witness.
+//! without it, which also makes that run the regression test of the bug. After a change of timing, a witness may no longer
+//! trigger its bug. `--check` then fails, and `--renew` finds another witness.
 
 mod arguments;
 mod joined;
@@ -20,18 +23,22 @@ use std::sync::Mutex;
 
 use rivven_cluster::primitives::{lock, to_u64, to_usize};
 use rivven_sim::kit::search::{UNSHARDED, each_seed, processors};
+use rivven_sim::scenario::Scenario;
 
 pub use self::arguments::Arguments;
 use self::list::Mutant;
 use self::runner::Runner;
 use self::witnesses::{Witness, Witnesses};
+use super::Status;
 use super::hunt::HuntResult;
 
-/// Tests the mutants. Returns whether all of them were detected.
-pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let root = arguments.tree.as_deref().unwrap_or(super::project_root());
-    // Cargo runs in the copy, where a relative path would mean another directory.
-    let root = root.canonicalize().map_err(|error| format!("cannot find {}: {error}", root.display()))?;
+/// Tests the mutants. Passes if all of them were detected.
+pub fn run(arguments: &Arguments) -> Result<Status, String> {
+    let source_tree = arguments.tree.as_deref().unwrap_or(super::project_root());
+    // The path must be absolute, because Cargo runs in a copy of the tree.
+    let root = source_tree
+        .canonicalize()
+        .map_err(|error| format!("cannot find {}: {error}", source_tree.display()))?;
     let list_path = arguments.file.clone().unwrap_or_else(|| root.join("sim/mutants.toml"));
     let all_mutants = list::load(&list_path)?;
     let mutants = list::select(&all_mutants, &arguments.only)?;
@@ -39,7 +46,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let mutated_tree = tree::copy_with_mutants(&root, &all_mutants)?;
     if arguments.prepare {
         println!("{}", mutated_tree.display());
-        return Ok(true);
+        return Ok(Status::Passed);
     }
     let runner = Runner::new(tree::build(&mutated_tree)?, arguments)?;
     let undetected_count = test_in_parallel(&mutants, |mutant| {
@@ -51,30 +58,33 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         Ok(())
     });
     if arguments.renew {
+        // Save even if no witness has changed, to drop those of mutants that no longer exist.
         lock(&witnesses).save()?;
     }
     println!("{} of {} mutants are detected", mutants.len() - undetected_count, mutants.len());
     if undetected_count > 0 && arguments.check {
         println!("to find other witnesses, run: {} dev mutants --renew", super::cargo_run_prefix());
     }
-    Ok(undetected_count == 0)
+    Ok(Status::passed_if(undetected_count == 0))
 }
 
-/// Runs a check for each mutant on all cores. Prints those that fail, and returns their number.
-fn test_in_parallel(mutants: &[&Mutant], check: impl Fn(&Mutant) -> Result<(), String> + Sync) -> usize {
+/// Calls `test` for each mutant, on all cores. Prints the failures, and returns their number.
+fn test_in_parallel(mutants: &[&Mutant], test: impl Fn(&Mutant) -> Result<(), String> + Sync) -> usize {
     let failure_count = Mutex::new(0);
+    // The indexes of the mutants take the place of seeds.
     each_seed(0..to_u64(mutants.len()), UNSHARDED, processors(), |index| {
         let mutant = mutants[to_usize(index)];
-        if let Err(error) = check(mutant) {
+        if let Err(error) = test(mutant) {
             println!("FAILED {}: {error}", mutant.id);
             *lock(&failure_count) += 1;
         }
+        // Continue with the other mutants.
         true
     });
     failure_count.into_inner().unwrap_or_default()
 }
 
-/// Returns a run that fails with a mutant, and passes without it.
+/// Finds a witness of a mutant, and prints or writes what the arguments ask for. Fails if no run detects the mutant.
 fn test_mutant(
     runner: &Runner<'_>,
     mutant: &Mutant,
@@ -95,9 +105,12 @@ fn test_mutant(
     }
     let is_new_witness = stored_witness != Some(&witness);
     if !arguments.check && (arguments.cost || is_new_witness) {
-        let HuntResult { seeds, rule, processor_seconds, .. } = &result;
-        let rule = rule.as_deref().unwrap_or_default();
-        println!("{:<56} {seeds:>5} seeds {processor_seconds:>7.2} CPU s  {rule:.60}", mutant.id);
+        let HuntResult { seeds: seed_count, rule, processor_seconds, .. } = &result;
+        let violated_rule = rule.as_deref().unwrap_or_default();
+        println!(
+            "{:<56} {seed_count:>5} seeds {processor_seconds:>7.2} CPU s  {violated_rule:.60}",
+            mutant.id
+        );
     }
     if let Witness::Scenario(scenario) = &witness {
         if let Some(directory) = &arguments.plans {
@@ -107,20 +120,25 @@ fn test_mutant(
             )?;
         }
         if arguments.ablate {
-            for kind in BTreeSet::from_iter(scenario.faults.iter().map(|window| window.fault.kind())) {
-                let outcome = if runner.hunt_without_fault_kind(mutant, kind)?.seed.is_some() {
-                    "still dies"
-                } else {
-                    "escapes"
-                };
-                println!("{} {outcome} without {kind}", mutant.id);
-            }
+            print_ablation(runner, mutant, scenario)?;
         }
     }
     Ok(witness)
 }
 
-/// Tries the cheapest ways to detect a mutant first.
+/// Prints, for each kind of fault in a witness, whether new seeds without that kind still detect the mutant.
+fn print_ablation(runner: &Runner<'_>, mutant: &Mutant, witness: &Scenario) -> Result<(), String> {
+    let kinds: BTreeSet<_> = witness.faults.iter().map(|window| window.fault.kind()).collect();
+    for kind in kinds {
+        let is_detected = runner.hunt_without_fault_kind(mutant, kind)?.has_found_failure();
+        let outcome = if is_detected { "still dies" } else { "escapes" };
+        println!("{} {outcome} without {kind}", mutant.id);
+    }
+    Ok(())
+}
+
+/// Looks for a run that fails with a mutant, the cheapest candidates first. `--check` tries only the stored witness, and
+/// `--cost` only new seeds.
 fn detect(
     runner: &Runner<'_>,
     mutant: &Mutant,
@@ -132,13 +150,12 @@ fn detect(
         && let Some(witness) = stored_witness
     {
         result = runner.replay(mutant, witness)?;
-        if result.seed.is_none()
+        if !result.has_found_failure()
             && !arguments.check
             && let Witness::Scenario(scenario) = witness
         {
             result = runner.hunt_with_plan(mutant, scenario)?;
         }
     }
-    let is_detected = result.seed.is_some();
-    if is_detected || arguments.check { Ok(result) } else { runner.hunt_new_seeds(mutant) }
+    if result.has_found_failure() || arguments.check { Ok(result) } else { runner.hunt_new_seeds(mutant) }
 }

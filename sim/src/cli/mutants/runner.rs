@@ -1,4 +1,6 @@
 //! Runs the simulator that contains all mutants, with one of them enabled.
+//!
+//! Each child process performs a *hunt*: it runs seeds until one fails, and prints a [`HuntResult`] as JSON.
 
 use core::time::Duration;
 use std::io::Write as _;
@@ -18,21 +20,32 @@ use super::list::Mutant;
 use super::witnesses::Witness;
 use crate::cli::hunt::HuntResult;
 
-/// Maximum number of seeds for a search without one kind of fault.
+/// Maximum number of seeds for a hunt of `--ablate`, which leaves out one kind of fault.
 const ABLATION_SEEDS_MAX: u64 = 100;
-/// Number of seeds of a component world that count as one of a cluster. Most take about a millisecond.
+/// A component world gets this many times more seeds than a cluster world, because most of its runs take only a millisecond.
 const COMPONENT_SEEDS_PER_CLUSTER_SEED: u64 = 200;
+/// The flag that keeps a hunt from shrinking the scenario that fails.
+const NO_SHRINKING: &str = "--runs=0";
 
 /// Searches for failing runs in processes of the mutated simulator, each on one thread.
 pub(super) struct Runner<'a> {
+    /// The executable with all mutants.
     simulator: PathBuf,
     arguments: &'a Arguments,
-    /// The witnesses that have passed without a mutant, each with its world.
-    passed_control_runs: Mutex<Vec<(String, Witness)>>,
+    /// Several mutants can share a witness, whose control run then need not be repeated.
+    passed_control_runs: Mutex<Vec<ControlRun>>,
+}
+
+/// The run of a witness without any mutant.
+#[derive(PartialEq)]
+struct ControlRun {
+    world: String,
+    witness: Witness,
 }
 
 impl Runner<'_> {
     pub(super) fn new(simulator: PathBuf, arguments: &Arguments) -> Result<Runner<'_>, String> {
+        // Reject an invalid range of seeds before any hunt starts.
         crate::cli::seed_range(arguments.from, arguments.seeds)?;
         Ok(Runner { simulator, arguments, passed_control_runs: Mutex::default() })
     }
@@ -44,7 +57,7 @@ impl Runner<'_> {
 
     /// Checks that a witness passes without any mutant. Otherwise its failure proves nothing.
     pub(super) fn check_control_run(&self, mutant: &Mutant, witness: &Witness) -> Result<(), String> {
-        let control_run = (mutant.world.clone(), witness.clone());
+        let control_run = ControlRun { world: mutant.world.clone(), witness: witness.clone() };
         if lock(&self.passed_control_runs).contains(&control_run) {
             return Ok(());
         }
@@ -59,24 +72,22 @@ impl Runner<'_> {
         Ok(())
     }
 
-    /// Runs the plan of a scenario with other seeds, a tenth as many as a search has.
+    /// Runs the fault plan of a scenario with other seeds, a tenth as many as `--seeds`.
     pub(super) fn hunt_with_plan(&self, mutant: &Mutant, scenario: &Scenario) -> Result<HuntResult, String> {
         let mut command = self.hunt_command_with_mutant(mutant);
         let _plan_file = attach_plan_file(&mut command, scenario)?;
         self.run_hunt(command, self.arguments.from, self.arguments.seeds.div_ceil(10))
     }
 
-    /// Runs new seeds.
+    /// Runs new seeds, each of which generates its own faults.
     pub(super) fn hunt_new_seeds(&self, mutant: &Mutant) -> Result<HuntResult, String> {
         let mut command = self.hunt_command_with_mutant(mutant);
         let Arguments { from: first_seed, seeds: seed_count, runs: shrink_runs_max, .. } = self.arguments;
         if !mutant.has_cluster_world() {
+            // `--from` applies only to cluster worlds.
             let first_component_seed = 1;
-            return self.run_hunt(
-                command,
-                first_component_seed,
-                seed_count.saturating_mul(COMPONENT_SEEDS_PER_CLUSTER_SEED),
-            );
+            let component_seed_count = seed_count.saturating_mul(COMPONENT_SEEDS_PER_CLUSTER_SEED);
+            return self.run_hunt(command, first_component_seed, component_seed_count);
         }
         command.args(["--world", &mutant.world, "--runs", &shrink_runs_max.to_string()]);
         if mutant.on_disk {
@@ -95,11 +106,11 @@ impl Runner<'_> {
         kind: FaultKind,
     ) -> Result<HuntResult, String> {
         let mut command = self.hunt_command_with_mutant(mutant);
-        command.args(["--world", &mutant.world, "--runs=0", "--without", kind.name()]);
+        command.args(["--world", &mutant.world, NO_SHRINKING, "--without", kind.name()]);
         self.run_hunt(command, self.arguments.from, self.arguments.seeds.min(ABLATION_SEEDS_MAX))
     }
 
-    /// Returns the command that hunts in the world of a mutant.
+    /// Returns the command that hunts in the world of a mutant, without enabling the mutant.
     fn hunt_command(&self, mutant: &Mutant) -> Command {
         let mut command = Command::new(&self.simulator);
         if mutant.has_cluster_world() {
@@ -110,7 +121,7 @@ impl Runner<'_> {
         command
     }
 
-    /// Returns the [base command](Self::hunt_command) with the mutant enabled.
+    /// Returns the [hunt command](Self::hunt_command) with the mutant enabled.
     fn hunt_command_with_mutant(&self, mutant: &Mutant) -> Command {
         let mut command = self.hunt_command(mutant);
         command
@@ -120,11 +131,12 @@ impl Runner<'_> {
     }
 
     fn run_witness(&self, mut command: Command, witness: &Witness) -> Result<HuntResult, String> {
+        let seed_count = 1;
         match witness {
-            Witness::Seed(seed) => self.run_hunt(command, *seed, 1),
+            Witness::Seed(seed) => self.run_hunt(command, *seed, seed_count),
             Witness::Scenario(scenario) => {
                 let _plan_file = attach_plan_file(&mut command, scenario)?;
-                self.run_hunt(command, scenario.seed, 1)
+                self.run_hunt(command, scenario.seed, seed_count)
             }
         }
     }
@@ -140,7 +152,8 @@ impl Runner<'_> {
         // The output of a hunt fits into the pipe, so the child never waits for a reader.
         while child.try_wait().map_err(describe_error)?.is_none() {
             if started_at.elapsed() > timeout {
-                child.kill().and_then(|()| child.wait()).map_err(describe_error)?;
+                child.kill().map_err(describe_error)?;
+                child.wait().map_err(describe_error)?;
                 return Err(format!("the search was stopped after {timeout:?}"));
             }
             std::thread::sleep(Duration::from_millis(2));
@@ -155,7 +168,6 @@ fn attach_plan_file(command: &mut Command, scenario: &Scenario) -> Result<NamedT
     let describe_error = |error: std::io::Error| format!("cannot write a temporary file: {error}");
     let mut file = NamedTempFile::new().map_err(describe_error)?;
     file.write_all(scenario.to_line().as_bytes()).map_err(describe_error)?;
-    // `--runs=0` disables shrinking.
-    command.args(["--runs=0", "--plan"]).arg(file.path());
+    command.args([NO_SHRINKING, "--plan"]).arg(file.path());
     Ok(file)
 }

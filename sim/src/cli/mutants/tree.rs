@@ -1,6 +1,7 @@
 //! The copy of the source tree that contains all mutants, and its build.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -8,7 +9,7 @@ use super::joined::join_mutants;
 use super::list::Mutant;
 use crate::cli::{read_text, write_if_changed};
 
-/// Names of the files and directories that are not copied.
+/// Names of the files and directories that are neither copied nor removed from the copy.
 const SKIPPED_NAMES: [&str; 2] = [".git", "target"];
 
 /// Copies the tree at `root` with these mutants in it, and returns the path of the copy.
@@ -20,8 +21,8 @@ pub(super) fn copy_with_mutants(root: &Path, mutants: &[Mutant]) -> Result<PathB
         mutants_by_file.entry(root.join(&mutant.file)).or_default().push(mutant);
     }
     let mut mutated_sources = BTreeMap::new();
-    for (file, mutants) in mutants_by_file {
-        let text = join_mutants(&read_text(&file)?, &mutants)?;
+    for (file, file_mutants) in mutants_by_file {
+        let text = join_mutants(&read_text(&file)?, &file_mutants)?;
         mutated_sources.insert(file, text);
     }
     let tree_copy = root.join("target/mutants");
@@ -39,13 +40,16 @@ pub(super) fn build(tree_copy: &Path) -> Result<PathBuf, String> {
         "--profile=full",
         "--target-dir=target",
     ]);
-    if !cargo.status().map_err(|error| format!("cannot start cargo: {error}"))?.success() {
+    let status = cargo.status().map_err(|error| format!("cannot start cargo: {error}"))?;
+    if !status.success() {
         return Err(format!("the mutants in {} do not compile", tree_copy.display()));
     }
     Ok(tree_copy.join("target/full/rivven-sim"))
 }
 
-/// Makes `destination` a copy of a file or a directory, except that the files in `replacements` get another text.
+/// Makes `destination` a copy of the file or directory `source`, and removes the entries that `source` no longer has.
+///
+/// `replacements` maps the path of a source file to the text that its copy gets instead.
 fn mirror(source: &Path, destination: &Path, replacements: &BTreeMap<PathBuf, String>) -> Result<(), String> {
     let describe_error = |error: std::io::Error| {
         format!("cannot copy {} to {}: {error}", source.display(), destination.display())
@@ -57,11 +61,10 @@ fn mirror(source: &Path, destination: &Path, replacements: &BTreeMap<PathBuf, St
         return write_if_changed(destination, &std::fs::read(source).map_err(describe_error)?);
     }
     std::fs::create_dir_all(destination).map_err(describe_error)?;
-    for name in entry_names(destination)
-        .map_err(describe_error)?
-        .into_iter()
-        .filter(|name| !source.join(name).exists())
-    {
+    for name in mirrored_entry_names(destination).map_err(describe_error)? {
+        if source.join(&name).exists() {
+            continue;
+        }
         let stale_path = destination.join(name);
         let removal = if stale_path.is_dir() {
             std::fs::remove_dir_all(stale_path)
@@ -70,16 +73,21 @@ fn mirror(source: &Path, destination: &Path, replacements: &BTreeMap<PathBuf, St
         };
         removal.map_err(describe_error)?;
     }
-    for name in entry_names(source).map_err(describe_error)? {
+    for name in mirrored_entry_names(source).map_err(describe_error)? {
         mirror(&source.join(&name), &destination.join(&name), replacements)?;
     }
     Ok(())
 }
 
-fn entry_names(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let names = std::fs::read_dir(directory)?.map(|entry| Ok(PathBuf::from(entry?.file_name())));
-    let mut names = names.collect::<std::io::Result<Vec<_>>>()?;
-    names.retain(|name| !SKIPPED_NAMES.iter().any(|skipped| name == Path::new(skipped)));
+/// Returns the names of the entries of a directory, except for [`SKIPPED_NAMES`].
+fn mirrored_entry_names(directory: &Path) -> std::io::Result<Vec<OsString>> {
+    let mut names = Vec::new();
+    for entry in std::fs::read_dir(directory)? {
+        let name = entry?.file_name();
+        if !SKIPPED_NAMES.iter().any(|skipped| name == *skipped) {
+            names.push(name);
+        }
+    }
     Ok(names)
 }
 
