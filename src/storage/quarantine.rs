@@ -101,8 +101,8 @@ fn rename_store_files<F: Folder>(folder: &F) -> io::Result<()> {
     // The number of the last quarantine, or 0 if there was none.
     let last_number = names.iter().filter_map(|name| quarantine_number(name)).max().unwrap_or(0);
     let was_interrupted = read_marker_number(folder) == Some(last_number);
-    let has_name_collision = names.iter().any(|name| names.contains(&quarantined_name(last_number, name)));
-    let number = if was_interrupted && !has_name_collision {
+    let has_name_collision = || names.iter().any(|name| names.contains(&quarantined_name(last_number, name)));
+    let number = if was_interrupted && !has_name_collision() {
         // An interrupted quarantine keeps its number, because the salvage tool reads only the files of one number.
         last_number
     } else {
