@@ -19,7 +19,7 @@ pub(crate) enum NoOwnAddress {
     #[error(
         "the interface with the address {0}, which the cluster knows, is down (start again when it is up)"
     )]
-    Down(IpAddr),
+    InterfaceDown(IpAddr),
     #[error("this host has no route to its peers")]
     NoRoute,
     #[error("no name of a peer resolves, and this host lacks the address that its cluster knows")]
@@ -34,23 +34,23 @@ fn join_addresses(addresses: &BTreeSet<IpAddr>) -> String {
     Vec::from_iter(addresses.iter().map(ToString::to_string)).join(", ")
 }
 
-/// Returns the address at which the peers reach a socket on the wildcard `bind`. This blocks for DNS lookups.
+/// Returns the address at which the peers reach a socket on the wildcard `bind_address`. This blocks for DNS lookups.
 ///
 /// `member_addresses` are the addresses in the node's cluster, if it has one.
 pub(crate) fn derive<'a>(
-    bind: SocketAddr,
+    bind_address: SocketAddr,
     peers: impl IntoIterator<Item = &'a PeerName>,
     member_addresses: &[SocketAddr],
 ) -> Result<SocketAddr, NoOwnAddress> {
-    let accepts_family_of = |ip: &IpAddr| bind.is_ipv6() || ip.is_ipv4();
-    let sources_to = |peer: &PeerName| {
+    let accepts_family_of = |ip: &IpAddr| bind_address.is_ipv6() || ip.is_ipv4();
+    let route_sources = |peer: &PeerName| {
         let mut addresses = resolve(peer);
         // Many systems map their own name to a loopback address.
         addresses.retain(|address| peer.is_local() || !address.ip().is_loopback());
         if addresses.is_empty() {
             return None;
         }
-        Some(addresses.into_iter().filter_map(source_to).filter(accepts_family_of).collect())
+        Some(addresses.into_iter().filter_map(route_source_ip).filter(accepts_family_of).collect())
     };
     let all_interfaces = if_addrs::get_if_addrs().unwrap_or_default();
     let mut up_ips = BTreeSet::new();
@@ -63,26 +63,26 @@ pub(crate) fn derive<'a>(
         }
     }
     let host = HostAddresses {
-        sources_by_peer: peers.into_iter().map(sources_to).collect(),
+        sources_by_peer: peers.into_iter().map(route_sources).collect(),
         up_ips,
         down_ips,
         member_ips: member_addresses
             .iter()
-            .filter(|member| member.port() == bind.port())
+            .filter(|member| member.port() == bind_address.port())
             .map(SocketAddr::ip)
             .collect(),
     };
-    host.choose().map(|ip| SocketAddr::new(ip, bind.port()))
+    host.choose().map(|ip| SocketAddr::new(ip, bind_address.port()))
 }
 
-/// Returns whether every address of a name leads to the socket on the wildcard `bind`. This blocks for a DNS lookup.
+/// Returns whether every address of a name leads to the socket on the wildcard `bind_address`. This blocks for a DNS lookup.
 #[cfg(feature = "config-base")]
-pub(crate) fn is_own(name: &PeerName, bind: SocketAddr) -> bool {
+pub(crate) fn is_own(name: &PeerName, bind_address: SocketAddr) -> bool {
     let is_on_this_host =
-        |address: &SocketAddr| address.ip().is_loopback() || source_to(*address) == Some(address.ip());
+        |address: &SocketAddr| address.ip().is_loopback() || route_source_ip(*address) == Some(address.ip());
     let addresses = resolve(name);
     !addresses.is_empty()
-        && addresses.iter().all(|address| address.port() == bind.port() && is_on_this_host(address))
+        && addresses.iter().all(|address| address.port() == bind_address.port() && is_on_this_host(address))
 }
 
 /// Returns the addresses of a name, or none if it does not resolve.
@@ -91,7 +91,7 @@ fn resolve(name: &PeerName) -> Vec<SocketAddr> {
 }
 
 /// Returns the source address of the route to a peer. Connecting a UDP socket sends nothing.
-fn source_to(peer: SocketAddr) -> Option<IpAddr> {
+fn route_source_ip(peer: SocketAddr) -> Option<IpAddr> {
     let wildcard: IpAddr =
         if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { std::net::Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((wildcard, 0)).ok()?;
@@ -114,16 +114,16 @@ struct HostAddresses {
 impl HostAddresses {
     /// Chooses the address to advertise. Prefers IPv4 if both versions would do.
     fn choose(&self) -> Result<IpAddr, NoOwnAddress> {
-        let own_ips = self.usable(&self.up_ips);
-        let ip_known_to_cluster = sole_address(&own_ips.intersection(&self.member_ips).copied().collect());
+        let usable_up_ips = self.usable_among(&self.up_ips);
+        let ip_known_to_cluster = sole_ip(&usable_up_ips.intersection(&self.member_ips).copied().collect());
         if ip_known_to_cluster.is_none()
             && let Some(down_ip) = self.down_ips.intersection(&self.member_ips).next()
         {
-            return Err(NoOwnAddress::Down(*down_ip));
+            return Err(NoOwnAddress::InterfaceDown(*down_ip));
         }
         let usable_sources_by_peer: Vec<_> = self
             .sources_of_resolved_peers()
-            .map(|sources| self.usable(sources))
+            .map(|sources| self.usable_among(sources))
             .filter(|sources| !sources.is_empty())
             .collect();
         let common_sources =
@@ -132,10 +132,10 @@ impl HostAddresses {
             // No peer has a route from a usable address.
             return match ip_known_to_cluster {
                 Some(known_ip) => Ok(known_ip),
-                None => self.choose_without_routes(&own_ips),
+                None => self.choose_without_routes(&usable_up_ips),
             };
         };
-        let routed_ip = sole_address(&common_sources);
+        let routed_ip = sole_ip(&common_sources);
         let Some(known_ip) = ip_known_to_cluster else {
             return routed_ip.ok_or_else(|| {
                 NoOwnAddress::SeveralRoutes(usable_sources_by_peer.into_iter().flatten().collect())
@@ -154,7 +154,7 @@ impl HostAddresses {
     }
 
     /// Chooses among the usable addresses of this host, when neither a route nor the cluster points to one.
-    fn choose_without_routes(&self, own_ips: &BTreeSet<IpAddr>) -> Result<IpAddr, NoOwnAddress> {
+    fn choose_without_routes(&self, usable_up_ips: &BTreeSet<IpAddr>) -> Result<IpAddr, NoOwnAddress> {
         if self.sources_of_resolved_peers().any(BTreeSet::is_empty) {
             return Err(NoOwnAddress::NoRoute);
         }
@@ -162,17 +162,17 @@ impl HostAddresses {
         if self.member_ips.len() > 1 {
             return Err(NoOwnAddress::KnownAddressMissing);
         }
-        if own_ips.is_empty() {
+        if usable_up_ips.is_empty() {
             return Err(NoOwnAddress::NoInterface);
         }
-        let mut candidates = own_ips.clone();
+        let mut candidates = usable_up_ips.clone();
         let has_peers = !self.sources_by_peer.is_empty();
         if has_peers {
             // The names of the peers may fail to resolve because the link to them is down.
-            candidates.extend(self.usable(&self.down_ips));
+            candidates.extend(self.usable_among(&self.down_ips));
         }
-        match sole_address(&candidates) {
-            Some(ip) if own_ips.contains(&ip) => Ok(ip),
+        match sole_ip(&candidates) {
+            Some(ip) if usable_up_ips.contains(&ip) => Ok(ip),
             Some(_) | None => Err(NoOwnAddress::SeveralInterfaces(candidates)),
         }
     }
@@ -183,7 +183,7 @@ impl HostAddresses {
     }
 
     /// Returns those of `ips` that the peers could dial.
-    fn usable(&self, ips: &BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
+    fn usable_among(&self, ips: &BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
         let is_usable = |ip: &IpAddr| match ip {
             _ if ip.is_loopback() => self.are_all_peers_local(),
             IpAddr::V4(ip) => !ip.is_unspecified(),
@@ -196,12 +196,12 @@ impl HostAddresses {
     fn are_all_peers_local(&self) -> bool {
         let is_local = |sources: &BTreeSet<IpAddr>| sources.iter().any(IpAddr::is_loopback);
         !self.sources_by_peer.is_empty()
-            && self.sources_by_peer.iter().all(|route| route.as_ref().is_some_and(is_local))
+            && self.sources_by_peer.iter().all(|sources| sources.as_ref().is_some_and(is_local))
     }
 }
 
 /// Returns the only IPv4 address, or the only IPv6 address if there is no IPv4 one. Returns `None` if there are several.
-fn sole_address(addresses: &BTreeSet<IpAddr>) -> Option<IpAddr> {
+fn sole_ip(addresses: &BTreeSet<IpAddr>) -> Option<IpAddr> {
     // IPv4 sorts before IPv6.
     let first = addresses.first()?;
     let same_version = addresses.iter().filter(|ip| ip.is_ipv4() == first.is_ipv4());

@@ -132,8 +132,8 @@ impl GroupConsumer {
 impl PartitionManager {
     /// Renamed to [`PartitionManager::with_metadata`].
     #[deprecated(since = "0.1.3", note = "renamed to `with_metadata`")]
-    pub fn look<T>(&self, at: impl FnOnce(&Metadata) -> T) -> T {
-        self.with_metadata(at)
+    pub fn look<T>(&self, read: impl FnOnce(&Metadata) -> T) -> T {
+        self.with_metadata(read)
     }
 
     /// Renamed to [`PartitionManager::subscribe`].
@@ -145,8 +145,8 @@ impl PartitionManager {
 
     /// Renamed to [`PartitionManager::partition_for`].
     #[deprecated(since = "0.1.3", note = "renamed to `partition_for`")]
-    pub fn number(&self, topic: &str, by: RouteBy<'_>) -> Result<u32, PartitionError> {
-        self.partition_for(topic, by)
+    pub fn number(&self, topic: &str, route_by: RouteBy<'_>) -> Result<u32, PartitionError> {
+        self.partition_for(topic, route_by)
     }
 
     /// Renamed to [`PartitionManager::wait_for_nodes`].

@@ -16,12 +16,12 @@ pub(super) struct Signal<T>(Arc<Shared<T>>);
 #[derive(Debug, Default)]
 struct Shared<T> {
     value: Mutex<T>,
-    change_notify: Notify,
+    changed: Notify,
 }
 
 impl<T: Clone> Signal<T> {
     pub(super) fn new(value: T) -> Signal<T> {
-        Signal(Arc::new(Shared { value: Mutex::new(value), change_notify: Notify::new() }))
+        Signal(Arc::new(Shared { value: Mutex::new(value), changed: Notify::new() }))
     }
 
     pub(super) fn get(&self) -> T {
@@ -30,16 +30,16 @@ impl<T: Clone> Signal<T> {
 
     pub(super) fn set(&self, value: T) {
         *lock(&self.0.value) = value;
-        self.0.change_notify.notify_waiters();
+        self.0.changed.notify_waiters();
     }
 
-    /// Waits until `find` returns `Some` for the current value, and returns its content.
-    pub(super) async fn wait_for<U>(&self, mut find: impl FnMut(T) -> Option<U>) -> U {
+    /// Waits until `extract` returns `Some` for the current value, and returns its content.
+    pub(super) async fn wait_for<U>(&self, mut extract: impl FnMut(T) -> Option<U>) -> U {
         loop {
-            let change = self.0.change_notify.notified();
-            match find(self.get()) {
+            let next_change = self.0.changed.notified();
+            match extract(self.get()) {
                 Some(output) => return output,
-                None => change.await,
+                None => next_change.await,
             }
         }
     }

@@ -131,7 +131,8 @@ impl Client {
         let first_waiting_node = uncertified_joins.first().map(|(node, _)| *node);
         let credentials = self.credentials();
         // Keep the joins that `authority` can sign. `join.authority` is the hash of the CA that the join's token pins.
-        uncertified_joins.retain(|(_, join)| authority.root_for(join.authority, &credentials).is_some());
+        uncertified_joins
+            .retain(|(_, join)| authority.trust_anchor_for(join.authority, &credentials).is_some());
         // Fail if nodes are waiting, but all of them for other CAs.
         if uncertified_joins.is_empty()
             && let Some(node) = first_waiting_node
@@ -140,10 +141,12 @@ impl Client {
         }
         let client = self.begin_compound_operation().await?;
         for (node, join) in &uncertified_joins {
-            let root_ca =
-                authority.root_for(join.authority, &credentials).ok_or(TokenError::OtherAuthority(*node))?;
+            let root_ca = authority
+                .trust_anchor_for(join.authority, &credentials)
+                .ok_or(TokenError::OtherAuthority(*node))?;
             let public_key = join.joiner.key;
-            let chain = authority.certify(*node, &credentials.identity().cluster, public_key, root_ca)?;
+            let chain =
+                authority.issue_for_joiner(*node, &credentials.identity().cluster, public_key, root_ca)?;
             client.send_enrollment_request(EnrollmentRequest::Change(Change::Certify(*node, chain))).await?;
         }
         Ok(uncertified_joins.into_iter().map(|(node, _)| node).collect())

@@ -20,7 +20,7 @@ use super::peer_chain;
 use crate::application::access::{Denial, Policy, Sender};
 use crate::base::primitives::lock;
 use crate::node::Caller;
-use crate::quic::tls::credentials::expiry;
+use crate::quic::tls::credentials::expiry_unix_secs;
 use crate::quic::tls::identity::holder_of;
 
 /// Maximum time between two readings of the wall clock, which may jump.
@@ -104,7 +104,7 @@ impl TrustStore {
 
 /// Returns when the first of these certificates expires, in seconds since the Unix epoch.
 fn earliest_expiry(certificates: &[CertificateDer<'_>]) -> u64 {
-    certificates.iter().filter_map(expiry).min().unwrap_or(NEVER_EXPIRES)
+    certificates.iter().filter_map(expiry_unix_secs).min().unwrap_or(NEVER_EXPIRES)
 }
 
 /// Returns the principal and the certificate ID of a peer, whether it is trusted or not.
@@ -166,7 +166,8 @@ impl TrustedPeer {
                 format!("the certificate of {} is not accepted: {error}", self.sender.principal)
             })?;
             let certificates = self.chain.iter().chain(authorities.iter());
-            let future_expiries = certificates.filter_map(expiry).filter(|expires| *expires >= now.as_secs());
+            let future_expiries =
+                certificates.filter_map(expiry_unix_secs).filter(|expires| *expires >= now.as_secs());
             self.valid_until_unix_secs = future_expiries.min().unwrap_or(NEVER_EXPIRES);
             self.verified_revision = revision;
         }
@@ -185,7 +186,7 @@ pub(super) fn verify_client_chain(
 ) -> Result<(), String> {
     let mut roots = RootCertStore::empty();
     for authority in authorities {
-        let has_expired = expiry(authority).is_some_and(|expires| expires < now.as_secs());
+        let has_expired = expiry_unix_secs(authority).is_some_and(|expires| expires < now.as_secs());
         if !has_expired {
             roots.add(authority.clone()).map_err(|error| error.to_string())?;
         }

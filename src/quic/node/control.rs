@@ -41,7 +41,7 @@ impl NodeControl {
     pub(crate) async fn stop(&self) -> Result<(), RaftNodeError> {
         // Only the first call starts a shutdown.
         let shut_down_clients_and_node = || self.clients.shut_down(self.handle.clone());
-        self.termination.shut_down(shut_down_clients_and_node);
+        self.termination.begin_graceful_shutdown(shut_down_clients_and_node);
         self.stopped().await
     }
 

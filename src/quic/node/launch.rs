@@ -147,7 +147,7 @@ pub(super) struct OwnerResources {
     /// Temporary directory with the node's data. It is deleted when all nodes that use it have stopped.
     pub(super) _temp_dir: Option<Arc<tempfile::TempDir>>,
     /// Queue for the connections of joining nodes, if the owner serves them.
-    pub(super) joiners: Option<JoinQueue>,
+    pub(super) join_queue: Option<JoinQueue>,
     /// The observers that the owner adds to the node.
     pub(super) observers: Option<OwnerObservers>,
     /// [`NodeSettings::open_and_start`] sets this when it has opened the data directory, with or without an owner.
@@ -160,7 +160,7 @@ impl OwnerResources {
         OwnerResources {
             owner_dropped: None,
             _temp_dir: None,
-            joiners: None,
+            join_queue: None,
             observers: None,
             disk_usage_sampler: None,
         }
@@ -268,7 +268,7 @@ impl NodeSettings {
             limits: connection_limits,
             timeouts: Timeouts::for_node(config.timing.election_timeout.end),
             recorder: recorder_trigger.clone(),
-            joiners: owner_resources.joiners.take(),
+            join_queue: owner_resources.join_queue.take(),
         };
         let mut transport =
             QuicTransport::start_with(&environment, &credentials, config.peers, &handle, transport_settings)?;

@@ -53,23 +53,23 @@ use crate::quic::{
 pub struct RaftNodeBuilder {
     config: RaftConfig,
     /// The address to listen on. With `None`, the node listens on the address that it advertises.
-    bind: Option<SocketAddr>,
+    bind_address: Option<SocketAddr>,
     /// With `None`, the caches and queues keep the sizes in `config`, or their defaults.
-    budget: Option<MemoryBudget>,
+    memory_budget: Option<MemoryBudget>,
 }
 
 impl RaftNodeBuilder {
     /// Makes the node listen on this address. It still advertises the one in [`RaftConfig::addresses`].
     #[doc(alias = "listen")]
     pub fn bind_address(self, address: SocketAddr) -> RaftNodeBuilder {
-        RaftNodeBuilder { bind: Some(address), ..self }
+        RaftNodeBuilder { bind_address: Some(address), ..self }
     }
 
     /// Sizes the caches and queues of the node for a budget. The default is 1 GiB.
     ///
     /// This replaces the sizes in `partitioning` and `recorder`, as [`NodeBuilder::with_memory`] lists them.
     pub fn memory(self, budget: MemoryBudget) -> RaftNodeBuilder {
-        RaftNodeBuilder { budget: Some(budget), ..self }
+        RaftNodeBuilder { memory_budget: Some(budget), ..self }
     }
 
     /// Starts the node like [`RaftNode::with_state_machine`].
@@ -86,13 +86,13 @@ impl RaftNodeBuilder {
 
     #[inline(never)]
     fn start_boxed(self, state_machine: BoxedMachine) -> BoxFuture<Result<RaftNode, RaftNodeError>> {
-        let start = move || {
+        let start_node = move || {
             // Only a node whose certificate is from the development CA can issue an operator certificate.
             let operator_source = match self.config.credentials {
                 Some(_) => OperatorSource::None,
                 None => OperatorSource::Development,
             };
-            let (settings, temp_dir) = self.config.into_settings(self.bind, self.budget)?;
+            let (settings, temp_dir) = self.config.into_settings(self.bind_address, self.memory_budget)?;
             let ignore_events = OnEvent(|_| ());
             RaftNode::launch(
                 settings,
@@ -101,7 +101,7 @@ impl RaftNodeBuilder {
                 Box::new((state_machine, ignore_events)),
             )
         };
-        Box::pin(async { spawn_blocking(start).await.map_err(|_| RaftNodeError::Cancelled)? })
+        Box::pin(async { spawn_blocking(start_node).await.map_err(|_| RaftNodeError::Cancelled)? })
     }
 }
 
@@ -160,7 +160,7 @@ impl RaftNode {
 
     /// Returns a builder for the settings that `RaftConfig` lacks, such as a separate address to listen on.
     pub fn builder(config: RaftConfig) -> RaftNodeBuilder {
-        RaftNodeBuilder { config, bind: None, budget: None }
+        RaftNodeBuilder { config, bind_address: None, memory_budget: None }
     }
 
     /// Starts a node and its client. This blocks.
@@ -196,8 +196,8 @@ impl RaftNode {
         builder: NodeBuilder,
         parts: Parts<D, C>,
         open_socket: impl Fn(SocketAddr) -> io::Result<Environment> + Send + Sync + 'static,
-        operator: Credentials,
-        spawn: impl FnOnce(DriverFuture) -> DriverJoinHandle,
+        operator_credentials: Credentials,
+        spawn_driver: impl FnOnce(DriverFuture) -> DriverJoinHandle,
         state_machine: S,
         observer: O,
     ) -> Result<RaftNode, RaftNodeError>
@@ -213,37 +213,42 @@ impl RaftNode {
             ..builder.into()
         };
         let embedded = Box::new((state_machine, observer));
-        let start = |settings: NodeSettings, owner_resources| {
-            let node = settings.config.id;
+        let start_node = |settings: NodeSettings, owner_resources| {
+            let node_id = settings.config.id;
             settings.launch(
-                parts.convert(|disk| DiskWorkers::new(disk, node)),
+                parts.convert(|disk| DiskWorkers::new(disk, node_id)),
                 // The simulated workers have no threads to start.
                 |workers, _node| Ok(workers),
-                Box::new(spawn),
+                Box::new(spawn_driver),
                 owner_resources,
                 embedded,
             )
         };
-        RaftNode::assemble(settings, OperatorSource::Supplied(Box::new(operator)), None, Box::new(start))
+        RaftNode::assemble(
+            settings,
+            OperatorSource::Supplied(Box::new(operator_credentials)),
+            None,
+            Box::new(start_node),
+        )
     }
 
-    /// Opens the client of a node, lets `start` start the node, and connects the two.
+    /// Opens the client of a node, lets `start_node` start the node, and connects the two.
     fn assemble(
         mut settings: NodeSettings,
         operator_source: OperatorSource,
         temp_dir: Option<Arc<tempfile::TempDir>>,
-        start: Box<dyn FnOnce(NodeSettings, OwnerResources) -> Result<RunningNode, LaunchError> + '_>,
+        start_node: Box<dyn FnOnce(NodeSettings, OwnerResources) -> Result<RunningNode, LaunchError> + '_>,
     ) -> Result<RaftNode, RaftNodeError> {
         let own_address = settings.config.address.clone();
         let addresses = [&own_address].into_iter().chain(&settings.config.peers).cloned().collect();
         let client_config = ClientConfig { addresses, timeout: DEFAULT_TIMEOUT };
         let bind_ip = settings.bind.ip();
         let open_socket = Arc::clone(&settings.open_socket);
-        let environment = open_socket(SocketAddr::new(bind_ip, EPHEMERAL_PORT))
+        let client_environment = open_socket(SocketAddr::new(bind_ip, EPHEMERAL_PORT))
             .map_err(|error| system_error(&format!("cannot listen on {}", settings.bind), error))?;
-        let client = Client::open(&environment, &settings.credentials, client_config.clone())?;
+        let client = Client::open(&client_environment, &settings.credentials, client_config.clone())?;
         // A node serves join requests only if it has settings for the joining nodes to inherit.
-        let (joiners, join_task) = match settings.shared.take() {
+        let (join_queue, join_task) = match settings.shared.take() {
             Some(shared_settings) => {
                 let (queue, task) = join::member::join_service(client.clone(), shared_settings);
                 (Some(queue), Some(task))
@@ -257,18 +262,18 @@ impl RaftNode {
         let owner_resources = OwnerResources {
             owner_dropped: Some(owner_dropped),
             _temp_dir: temp_dir,
-            joiners,
+            join_queue,
             observers,
             disk_usage_sampler: None,
         };
         let RunningNode { handle, watched, task, renewal: certificate_reloader, recorder } =
-            start(settings, owner_resources)?;
+            start_node(settings, owner_resources)?;
         client.attach(own_address, handle.clone());
         certificate_reloader.include_client(client.certificate_reloader());
         let clients = Arc::new(Clients::new(client, client_config, bind_ip, open_socket, operator_source));
-        let mut tasks = JoinSet::new();
+        let mut background_tasks = JoinSet::new();
         if let Some(join_task) = join_task {
-            tasks.spawn(join_task);
+            background_tasks.spawn(join_task);
         }
         Ok(RaftNode {
             clients,
@@ -277,7 +282,7 @@ impl RaftNode {
             reachability,
             certificate_reloader,
             recorder,
-            termination: Arc::new(Termination::new(task, tasks)),
+            termination: Arc::new(Termination::new(task, background_tasks)),
             owner_guard: Arc::new(Mutex::new(Some(owner_guard))),
         })
     }

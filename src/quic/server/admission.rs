@@ -53,7 +53,7 @@ pub(in crate::quic) struct Admission {
     handshake_permits: Semaphore,
     /// Number of permits that are kept for peers with a validated address.
     reserved_permits: usize,
-    failures: Mutex<FailureLimiter>,
+    failure_limiter: Mutex<FailureLimiter>,
     /// The state of the log's rate limit, for each address and reason that was logged.
     log_throttles: Mutex<SortedMap<(IpAddr, RejectionCause), LogThrottle>>,
 }
@@ -82,7 +82,7 @@ impl Admission {
         Admission {
             handshake_permits: Semaphore::new(handshakes_max),
             reserved_permits: handshakes_max / 2,
-            failures: Mutex::default(),
+            failure_limiter: Mutex::default(),
             log_throttles: Mutex::default(),
         }
     }
@@ -103,8 +103,8 @@ impl Admission {
         let from = canonical(incoming.remote_address());
         // Without a validated address, the packets may come from another sender that forged it.
         let is_address_validated = incoming.remote_address_validated();
-        if lock(&self.failures).is_rate_limited(from.ip(), Instant::now()) {
-            self.record_rejection(
+        if lock(&self.failure_limiter).check_rate_limited(from.ip(), Instant::now()) {
+            self.report_rejection(
                 from,
                 RejectionCause::TooManyFailures,
                 &"too many connections from its address failed recently",
@@ -116,7 +116,7 @@ impl Admission {
         let are_only_reserved_permits_left =
             self.handshake_permits.available_permits() <= self.reserved_permits;
         if are_only_reserved_permits_left && incoming.may_retry() {
-            self.record_rejection(
+            self.report_rejection(
                 from,
                 RejectionCause::TooManyHandshakes,
                 &"too many handshakes are in progress, so it has to retry",
@@ -126,7 +126,7 @@ impl Admission {
         }
         let Ok(_permit) = timeout(PERMIT_TIMEOUT, self.handshake_permits.acquire()).await else {
             // Other handshakes caused the delay, so it does not count as a failure of this address.
-            self.record_rejection(
+            self.report_rejection(
                 from,
                 RejectionCause::TooManyHandshakes,
                 &"too many handshakes were in progress to begin another one in time",
@@ -134,8 +134,8 @@ impl Admission {
             incoming.ignore();
             return Err(HandshakeFailure::Other);
         };
-        let expired_slot = ExpiredHolderSlot::default();
-        let connecting = match make_config(Arc::clone(&expired_slot)) {
+        let expired_holder_slot = ExpiredHolderSlot::default();
+        let connecting = match make_config(Arc::clone(&expired_holder_slot)) {
             Some(config) => incoming.accept_with(config),
             None => incoming.accept(),
         };
@@ -144,9 +144,9 @@ impl Admission {
             Ok(Err(error)) => error,
             Err(_elapsed) => ConnectionError::TimedOut,
         };
-        let expired_peer = expired_slot.get().copied();
-        self.on_failed_handshake(from, is_address_validated, &error, expired_peer);
-        Err(expired_peer.map_or(HandshakeFailure::Other, HandshakeFailure::Expired))
+        let expired_holder = expired_holder_slot.get().copied();
+        self.on_failed_handshake(from, is_address_validated, &error, expired_holder);
+        Err(expired_holder.map_or(HandshakeFailure::Other, HandshakeFailure::Expired))
     }
 
     /// Logs a failed handshake, and counts it against the peer's address if the peer is at fault and owns that address.
@@ -155,13 +155,13 @@ impl Admission {
         from: SocketAddr,
         is_address_validated: bool,
         error: &ConnectionError,
-        expired_peer: Option<Sender>,
+        expired_holder: Option<Sender>,
     ) {
         if matches!(error, ConnectionError::TimedOut) {
             if is_address_validated {
                 self.record_failures(from.ip(), STALLED_HANDSHAKE_WEIGHT);
             }
-            self.record_rejection(
+            self.report_rejection(
                 from,
                 RejectionCause::HandshakeFailed,
                 &"it did not complete its handshake in time",
@@ -175,9 +175,9 @@ impl Admission {
         // An expired client counts as no failure, so that it cannot lock out the others on its host. A node's certificate
         // gets no such exception, because anyone who dials the node receives it and can present it.
         let is_expired_client =
-            expired_peer.is_some_and(|peer| !matches!(peer.principal.role(), Caller::Node(_)));
+            expired_holder.is_some_and(|peer| !matches!(peer.principal.role(), Caller::Node(_)));
         if is_expired_client {
-            self.log_rejection(from, RejectionCause::Expired, error);
+            self.report_without_audit(from, RejectionCause::Expired, error);
             return;
         }
         let cause = RejectionCause::of(error);
@@ -188,26 +188,26 @@ impl Admission {
         if is_certificate_rejected || is_address_validated {
             self.record_failures(from.ip(), 1);
         }
-        self.record_rejection(from, cause, error);
+        self.report_rejection(from, cause, error);
     }
 
     /// Records `count` failures for an address that the peer has proved to own.
-    pub(in crate::quic) fn record_failures(&self, from: IpAddr, count: u32) {
+    pub(in crate::quic) fn record_failures(&self, ip: IpAddr, count: u32) {
         let now = Instant::now();
         for _ in 0..count {
-            lock(&self.failures).record_failure(from, now);
+            lock(&self.failure_limiter).record_failure(ip, now);
         }
     }
 
     /// Counts a rejected connection, and logs it unless the same address and reason were logged within the last
     /// minute.
-    pub(in crate::quic) fn record_rejection(
+    pub(in crate::quic) fn report_rejection(
         &self,
         from: SocketAddr,
         cause: RejectionCause,
         description: &dyn fmt::Display,
     ) {
-        let Some(suppressed_count) = self.log_rejection(from, cause, description) else { return };
+        let Some(suppressed_count) = self.report_without_audit(from, cause, description) else { return };
         if cause.is_certificate_error() {
             let authenticated_sender = None;
             audit::write(
@@ -221,23 +221,23 @@ impl Admission {
     }
 
     /// Counts and logs a rejected connection, without the audit log. Returns the number of repetitions, if it has written a line.
-    fn log_rejection(
+    fn report_without_audit(
         &self,
         from: SocketAddr,
         reason: RejectionCause,
         description: &dyn fmt::Display,
     ) -> Option<u64> {
         metrics::counter!("rivven_turned_away_total", "reason" => reason.metric_label()).increment(1);
-        let suppressed_count = self.pass_log_throttle(from.ip(), reason)?;
-        tracing::warn!(%from, reason = reason.metric_label(), since = suppressed_count, "rejected a connection: {}", one_line(&description.to_string()));
+        let suppressed_count = self.throttle_log_line(from.ip(), reason)?;
+        tracing::warn!(%from, reason = reason.metric_label(), since = suppressed_count, "rejected a connection: {}", replace_control_characters(&description.to_string()));
         Some(suppressed_count)
     }
 
     /// Returns the number of repetitions since the last log line, or `None` if this one must not be logged.
-    fn pass_log_throttle(&self, from: IpAddr, cause: RejectionCause) -> Option<u64> {
+    fn throttle_log_line(&self, ip: IpAddr, cause: RejectionCause) -> Option<u64> {
         let now = Instant::now();
         let mut log_throttles = lock(&self.log_throttles);
-        let mut key = (from, cause);
+        let mut key = (ip, cause);
         if log_throttles.len() >= LOG_THROTTLES_MAX && !log_throttles.contains_key(&key) {
             let oldest = log_throttles
                 .iter()
@@ -286,7 +286,7 @@ fn is_aborted_by_peer(error: &ConnectionError) -> bool {
 
 /// Replaces control characters, so that text from a peer stays on one log line and cannot send commands to a
 /// terminal.
-fn one_line(text: &str) -> String {
+fn replace_control_characters(text: &str) -> String {
     text.chars().map(|character| if character.is_control() { ' ' } else { character }).collect()
 }
 
@@ -296,7 +296,7 @@ mod tests {
 
     #[test]
     fn control_characters_from_peers_are_not_logged() {
-        let text = one_line("no\r\nERROR node 1 has halted\u{1b}[2J\u{85}");
+        let text = replace_control_characters("no\r\nERROR node 1 has halted\u{1b}[2J\u{85}");
         assert_eq!(text, "no  ERROR node 1 has halted [2J ");
     }
 
@@ -307,48 +307,48 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn repeated_rejections_are_logged_once_a_minute_with_their_count() {
         let admission = Admission::new(1);
-        assert_eq!(admission.pass_log_throttle(address(1), RejectionCause::Expired), Some(0));
+        assert_eq!(admission.throttle_log_line(address(1), RejectionCause::Expired), Some(0));
         for _ in 0..1000 {
-            assert_eq!(admission.pass_log_throttle(address(1), RejectionCause::Expired), None);
+            assert_eq!(admission.throttle_log_line(address(1), RejectionCause::Expired), None);
         }
         assert_eq!(
-            admission.pass_log_throttle(address(1), RejectionCause::LimitReached),
+            admission.throttle_log_line(address(1), RejectionCause::LimitReached),
             Some(0),
             "this is another matter"
         );
         assert_eq!(
-            admission.pass_log_throttle(address(2), RejectionCause::Expired),
+            admission.throttle_log_line(address(2), RejectionCause::Expired),
             Some(0),
             "this is another address"
         );
         tokio::time::advance(LOG_INTERVAL).await;
-        assert_eq!(admission.pass_log_throttle(address(1), RejectionCause::Expired), Some(1000));
-        assert_eq!(admission.pass_log_throttle(address(1), RejectionCause::Expired), None);
+        assert_eq!(admission.throttle_log_line(address(1), RejectionCause::Expired), Some(1000));
+        assert_eq!(admission.throttle_log_line(address(1), RejectionCause::Expired), None);
     }
 
     #[tokio::test(start_paused = true)]
     async fn log_throttle_is_bounded_and_untracked_addresses_share_one_line() {
         let admission = Admission::new(1);
         let lines = (1..=10_000).filter(|number| {
-            admission.pass_log_throttle(address(*number), RejectionCause::InvalidData).is_some()
+            admission.throttle_log_line(address(*number), RejectionCause::InvalidData).is_some()
         });
         assert_eq!(lines.count(), LOG_THROTTLES_MAX + 1);
         assert_eq!(admission.log_throttles.lock().unwrap().len(), LOG_THROTTLES_MAX + 1);
         tokio::time::advance(LOG_INTERVAL).await;
         assert_eq!(
-            admission.pass_log_throttle(address(20_000), RejectionCause::InvalidData),
+            admission.throttle_log_line(address(20_000), RejectionCause::InvalidData),
             Some(0),
             "the first are forgotten by now"
         );
-        assert_eq!(admission.pass_log_throttle(address(9_999), RejectionCause::InvalidData), Some(0));
+        assert_eq!(admission.throttle_log_line(address(9_999), RejectionCause::InvalidData), Some(0));
     }
 
     #[tokio::test(start_paused = true)]
     async fn tracked_address_keeps_its_throttle_in_a_full_table() {
         let admission = Admission::new(1);
         for number in (1..).take(LOG_THROTTLES_MAX) {
-            admission.pass_log_throttle(address(number), RejectionCause::LimitReached);
+            admission.throttle_log_line(address(number), RejectionCause::LimitReached);
         }
-        assert_eq!(admission.pass_log_throttle(address(1), RejectionCause::LimitReached), None);
+        assert_eq!(admission.throttle_log_line(address(1), RejectionCause::LimitReached), None);
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::base::sorted_map::SortedMap;
 
 /// Time after which one more failure is forgiven.
-const DECAY_INTERVAL: Duration = Duration::from_millis(100);
+const FAILURE_DECAY_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of failures that are not forgiven yet. Beyond it, the address is refused.
 const FAILURES_MAX: u32 = 20;
 /// Maximum number of tracked addresses. Beyond it, the address whose failures are forgiven soonest is removed.
@@ -22,31 +22,31 @@ const ADDRESSES_MAX: usize = 1024;
 /// Time at which all failures of an address are forgiven, by address.
 #[derive(Default)]
 pub(in crate::quic) struct FailureLimiter {
-    forgiven_at: SortedMap<IpAddr, Instant>,
+    cleared_at_by_ip: SortedMap<IpAddr, Instant>,
 }
 
 impl FailureLimiter {
     /// Records a failed connection from this address.
-    pub(in crate::quic) fn record_failure(&mut self, from: IpAddr, now: Instant) {
-        if self.forgiven_at.len() >= ADDRESSES_MAX && !self.forgiven_at.contains_key(&from) {
-            let forgiven_first = self.forgiven_at.iter().min_by_key(|(_, forgiven_at)| **forgiven_at);
-            if let Some((&address, _)) = forgiven_first {
-                self.forgiven_at.remove(&address);
+    pub(in crate::quic) fn record_failure(&mut self, ip: IpAddr, now: Instant) {
+        if self.cleared_at_by_ip.len() >= ADDRESSES_MAX && !self.cleared_at_by_ip.contains_key(&ip) {
+            let cleared_first = self.cleared_at_by_ip.iter().min_by_key(|(_, cleared_at)| **cleared_at);
+            if let Some((&address, _)) = cleared_first {
+                self.cleared_at_by_ip.remove(&address);
             }
         }
-        let forgiven_at = self.forgiven_at.entry(from).or_insert(now);
-        *forgiven_at = (*forgiven_at).max(now) + DECAY_INTERVAL;
+        let cleared_at = self.cleared_at_by_ip.entry(ip).or_insert(now);
+        *cleared_at = (*cleared_at).max(now) + FAILURE_DECAY_INTERVAL;
     }
 
-    /// Checks whether `from` has too many recent failures and must be refused. Forgets an address that has none left.
-    pub(in crate::quic) fn is_rate_limited(&mut self, from: IpAddr, now: Instant) -> bool {
-        let Some(forgiven_at) = self.forgiven_at.get(&from) else { return false };
-        if *forgiven_at <= now {
-            self.forgiven_at.remove(&from);
+    /// Checks whether `ip` has too many recent failures and must be refused. Forgets an address that has none left.
+    pub(in crate::quic) fn check_rate_limited(&mut self, ip: IpAddr, now: Instant) -> bool {
+        let Some(cleared_at) = self.cleared_at_by_ip.get(&ip) else { return false };
+        if *cleared_at <= now {
+            self.cleared_at_by_ip.remove(&ip);
             return false;
         }
         // Each failure that is not forgiven yet puts this time one interval further ahead.
-        forgiven_at.duration_since(now) > DECAY_INTERVAL * (FAILURES_MAX - 1)
+        cleared_at.duration_since(now) > FAILURE_DECAY_INTERVAL * (FAILURES_MAX - 1)
     }
 }
 
@@ -65,17 +65,17 @@ mod tests {
         let mut failures = FailureLimiter::default();
         let now = Instant::now();
         for _ in 0..FAILURES_MAX {
-            assert!(!failures.is_rate_limited(address(1), now));
+            assert!(!failures.check_rate_limited(address(1), now));
             failures.record_failure(address(1), now);
         }
-        assert!(failures.is_rate_limited(address(1), now));
-        assert!(!failures.is_rate_limited(address(2), now), "this is another address");
-        let later = now + DECAY_INTERVAL;
-        assert!(!failures.is_rate_limited(address(1), later));
+        assert!(failures.check_rate_limited(address(1), now));
+        assert!(!failures.check_rate_limited(address(2), now), "this is another address");
+        let later = now + FAILURE_DECAY_INTERVAL;
+        assert!(!failures.check_rate_limited(address(1), later));
         failures.record_failure(address(1), later);
-        assert!(failures.is_rate_limited(address(1), later));
-        assert!(!failures.is_rate_limited(address(1), later + DECAY_INTERVAL * FAILURES_MAX));
-        assert!(failures.forgiven_at.is_empty(), "who is forgiven is forgotten");
+        assert!(failures.check_rate_limited(address(1), later));
+        assert!(!failures.check_rate_limited(address(1), later + FAILURE_DECAY_INTERVAL * FAILURES_MAX));
+        assert!(failures.cleared_at_by_ip.is_empty(), "who is forgiven is forgotten");
     }
 
     #[test]
@@ -88,8 +88,8 @@ mod tests {
         for number in 1..10_000 {
             failures.record_failure(address(number), now);
         }
-        assert_eq!(failures.forgiven_at.len(), ADDRESSES_MAX);
-        assert!(failures.is_rate_limited(address(0), now), "who has failed most is remembered longest");
+        assert_eq!(failures.cleared_at_by_ip.len(), ADDRESSES_MAX);
+        assert!(failures.check_rate_limited(address(0), now), "who has failed most is remembered longest");
     }
 
     #[test]
@@ -99,6 +99,6 @@ mod tests {
         for number in (0..).take(ADDRESSES_MAX).chain([1]) {
             failures.record_failure(address(number), now);
         }
-        assert_eq!(failures.forgiven_at.len(), ADDRESSES_MAX);
+        assert_eq!(failures.cleared_at_by_ip.len(), ADDRESSES_MAX);
     }
 }

@@ -23,22 +23,22 @@ pub(super) async fn handle_connection(
     incoming: Incoming,
     endpoint: Endpoint,
     admission: Arc<Admission>,
-    joiners: JoinQueue,
+    join_queue: JoinQueue,
 ) {
-    let from = canonical(incoming.remote_address()).ip();
+    let remote_ip = canonical(incoming.remote_address()).ip();
     let Ok(connection) = admission.complete_handshake_with(incoming, |_| endpoint.config_for_joiner()).await
     else {
         metrics::counter!("rivven_joins_total", "result" => "handshake").increment(1);
         return;
     };
-    let (token_accepted, token_verdict) = oneshot::channel();
-    let is_queued = joiners.try_send(PendingJoiner { connection, token_accepted }).is_ok();
+    let (token_accepted, token_accepted_receiver) = oneshot::channel();
+    let is_queued = join_queue.try_send(PendingJoiner { connection, token_accepted }).is_ok();
     if !is_queued {
         // A joining node retries if the queue is full.
         return;
     }
-    let has_valid_token = token_verdict.await.is_ok();
+    let has_valid_token = token_accepted_receiver.await.is_ok();
     if !has_valid_token {
-        admission.record_failures(from, 1);
+        admission.record_failures(remote_ip, 1);
     }
 }

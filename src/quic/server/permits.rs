@@ -10,29 +10,29 @@ use crate::base::primitives::lock;
 use crate::base::sorted_map::SortedMap;
 use crate::quic::connection::quota::{Quota, QuotaHolder, Reservation};
 
-pub(super) struct ConnectionPermits {
+pub(super) struct ConnectionLimiter {
     quota: Arc<Quota>,
-    state: Mutex<PermitState>,
+    state: Mutex<LimiterState>,
 }
 
 #[derive(Default)]
-struct PermitState {
+struct LimiterState {
     /// One entry for each connection of a socket. The last one is `None` if the socket has a connection beyond the limit.
-    by_socket: SortedMap<SocketAddr, Vec<Option<Reservation>>>,
+    by_remote_address: SortedMap<SocketAddr, Vec<Option<Reservation>>>,
     /// Number of connections beyond the limit, which have no reservation.
-    uncounted_connections: usize,
+    extra_connection_count: usize,
 }
 
 /// Counts one connection until it is dropped.
 pub(super) struct ConnectionPermit<'a> {
-    connection_permits: &'a ConnectionPermits,
-    socket: SocketAddr,
+    limiter: &'a ConnectionLimiter,
+    remote_address: SocketAddr,
 }
 
-impl ConnectionPermits {
-    pub(super) fn new(limit: usize) -> ConnectionPermits {
-        ConnectionPermits {
-            quota: Quota::new(limit, metrics::gauge!("rivven_client_connections")),
+impl ConnectionLimiter {
+    pub(super) fn new(connections_max: usize) -> ConnectionLimiter {
+        ConnectionLimiter {
+            quota: Quota::new(connections_max, metrics::gauge!("rivven_client_connections")),
             state: Mutex::default(),
         }
     }
@@ -41,42 +41,42 @@ impl ConnectionPermits {
     pub(super) fn try_acquire(
         &self,
         holder: QuotaHolder,
-        socket: SocketAddr,
+        remote_address: SocketAddr,
     ) -> Option<ConnectionPermit<'_>> {
         let mut state = lock(&self.state);
         let mut reservation = self.quota.reservation_for(holder);
         if reservation.try_grow(1) {
-            state.by_socket.entry(socket).or_default().insert(0, Some(reservation));
+            state.by_remote_address.entry(remote_address).or_default().insert(0, Some(reservation));
         } else {
-            let reservations = state.by_socket.get_mut(&socket)?;
+            let reservations = state.by_remote_address.get_mut(&remote_address)?;
             let are_all_counted = reservations.last().is_some_and(Option::is_some);
             if !are_all_counted {
                 return None;
             }
             reservations.push(None);
-            state.uncounted_connections += 1;
+            state.extra_connection_count += 1;
         }
-        Some(ConnectionPermit { connection_permits: self, socket })
+        Some(ConnectionPermit { limiter: self, remote_address })
     }
 
     /// Returns the number of connections beyond the limit, which must not displace those of nodes and operators.
-    pub(super) fn uncounted_connections(&self) -> usize {
-        lock(&self.state).uncounted_connections
+    pub(super) fn extra_connection_count(&self) -> usize {
+        lock(&self.state).extra_connection_count
     }
 }
 
 impl Drop for ConnectionPermit<'_> {
     fn drop(&mut self) {
-        let PermitState { by_socket, uncounted_connections } = &mut *lock(&self.connection_permits.state);
-        let Some(reservations) = by_socket.get_mut(&self.socket) else { return };
+        let LimiterState { by_remote_address, extra_connection_count } = &mut *lock(&self.limiter.state);
+        let Some(reservations) = by_remote_address.get_mut(&self.remote_address) else { return };
         // The connection that remains of a renewal inherits the reservation.
         let had_uncounted = reservations.last().is_some_and(Option::is_none);
         reservations.pop();
         if had_uncounted {
-            *uncounted_connections -= 1;
+            *extra_connection_count -= 1;
         }
         if reservations.is_empty() {
-            by_socket.remove(&self.socket);
+            by_remote_address.remove(&self.remote_address);
         }
     }
 }

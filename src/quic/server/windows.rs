@@ -12,20 +12,20 @@ use crate::quic::connection::endpoint::{CLIENT_WINDOW_BYTES, STREAM_WINDOW_BYTES
 use crate::quic::connection::quota::Reservation;
 
 /// The quota for wide windows is the memory for requests and responses divided by this.
-pub(super) const WIDE_WINDOWS_DIVISOR: usize = 4;
+pub(super) const WINDOW_QUOTA_DIVISOR: usize = 4;
 /// Bytes of a window for each millisecond of the round trip. They fill a link of 300 Mbit/s.
-const BYTES_PER_MILLISECOND: u128 = 40_000;
+const TARGET_BYTES_PER_MILLISECOND: u128 = 40_000;
 
 /// The windows of one client connection.
 #[derive(Clone)]
 pub(super) struct ConnectionWindows {
     connection: Connection,
-    window: Arc<Mutex<Window>>,
+    state: Arc<Mutex<WindowState>>,
 }
 
-struct Window {
+struct WindowState {
     /// Size in each direction.
-    bytes: u32,
+    window_bytes: u32,
     /// Covers the bytes that exceed the default.
     reservation: Reservation,
 }
@@ -34,15 +34,15 @@ impl ConnectionWindows {
     pub(super) fn new(connection: Connection, reservation: Reservation) -> ConnectionWindows {
         ConnectionWindows {
             connection,
-            window: Arc::new(Mutex::new(Window { bytes: CLIENT_WINDOW_BYTES, reservation })),
+            state: Arc::new(Mutex::new(WindowState { window_bytes: CLIENT_WINDOW_BYTES, reservation })),
         }
     }
 
     /// Widens the windows if the round trip needs that, and the quota has room.
     pub(super) fn widen_if_needed(&self) {
-        let target_bytes = saturating_u32(self.connection.rtt().as_millis() * BYTES_PER_MILLISECOND);
+        let target_bytes = saturating_u32(self.connection.rtt().as_millis() * TARGET_BYTES_PER_MILLISECOND);
         let target_bytes = target_bytes.min(STREAM_WINDOW_BYTES);
-        let Window { bytes: window_bytes, reservation } = &mut *lock(&self.window);
+        let WindowState { window_bytes, reservation } = &mut *lock(&self.state);
         if target_bytes <= *window_bytes {
             return;
         }

@@ -16,10 +16,10 @@ use rcgen::{
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use super::credentials::{
-    is_self_signed, names_as_issuer, read_certificates, read_keys, read_without_keys, unreadable, unwritable,
+    claims_issuer, is_self_signed, read_certificates, read_keys, read_without_keys, unreadable, unwritable,
     write_pair,
 };
-use super::identity::names_of;
+use super::identity::dns_names_of;
 use super::issuer::{Issuer, IssuerError};
 use super::token::authority_hash;
 use crate::application::access::Principal;
@@ -108,7 +108,7 @@ impl Authority {
     ///
     /// Returns [`CredentialsError::Issue`] if the system provides no entropy.
     pub fn generate(name: &str) -> Result<Authority, CredentialsError> {
-        Self::with_keys(name, KeySource::System)
+        Self::with_key_source(name, KeySource::System)
     }
 
     /// Creates a CA for a simulation, which derives all keys from `seed`.
@@ -120,10 +120,10 @@ impl Authority {
     ///
     /// Returns [`CredentialsError::Issue`] if the name is not valid in a certificate.
     pub fn for_simulation(name: &str, seed: Seed) -> Result<Authority, CredentialsError> {
-        Self::with_keys(name, KeySource::Seeded(seed))
+        Self::with_key_source(name, KeySource::Seeded(seed))
     }
 
-    fn with_keys(name: &str, key_source: KeySource) -> Result<Authority, CredentialsError> {
+    fn with_key_source(name: &str, key_source: KeySource) -> Result<Authority, CredentialsError> {
         let key = key_source.generate("authority")?;
         let mut params = CertificateParams::default();
         let intermediate_cas_max = 0;
@@ -132,7 +132,7 @@ impl Authority {
         params.distinguished_name = common_name(&format!("{COMMON_NAME_PREFIX}{name}"));
         params.serial_number = Some(serial_number(key.public_key_raw()));
         let certificate = params.self_signed(&key)?;
-        let issuer = Issuer { key: private_key(&key), chain: vec![certificate.der().clone()] };
+        let issuer = Issuer { key: private_key_der(&key), chain: vec![certificate.der().clone()] };
         Ok(Authority { key_source, issuer, certificate_pem: certificate.pem().into_bytes() })
     }
 
@@ -144,15 +144,16 @@ impl Authority {
     ///
     /// Fails if a file is missing or invalid, or if the key does not match the certificate.
     pub fn read(dir: &Path) -> Result<Authority, CredentialsError> {
-        let path = dir.join(CERTIFICATE_FILE);
+        let certificate_path = dir.join(CERTIFICATE_FILE);
         let key_path = dir.join(KEY_FILE);
-        let certificates = read_certificates(&path)?;
+        let certificates = read_certificates(&certificate_path)?;
         let key = read_keys(&key_path)?.swap_remove(0);
         let issuer = Issuer::new(key, certificates).map_err(|error| {
-            let faulty_path = if matches!(error, IssuerError::Key) { &key_path } else { &path };
+            let faulty_path =
+                if matches!(error, IssuerError::UnusableKey) { &key_path } else { &certificate_path };
             unreadable(faulty_path, error.to_string())
         })?;
-        let certificate_pem = read_without_keys(&path)?;
+        let certificate_pem = read_without_keys(&certificate_path)?;
         Ok(Authority { key_source: KeySource::System, issuer, certificate_pem })
     }
 
@@ -230,7 +231,7 @@ impl Authority {
         let expires = expires.duration_since(UNIX_EPOCH).unwrap_or_default().min(LATEST_EXPIRY);
         let mut params = certificate_params(&identity)?;
         params.subject_alt_names =
-            CertificateParams::new(names_of(&holder, &identity.cluster))?.subject_alt_names;
+            CertificateParams::new(dns_names_of(&holder, &identity.cluster))?.subject_alt_names;
         params.distinguished_name = common_name(holder.name().unwrap_or(&identity.to_string()));
         params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(expires.as_secs());
         let key = self.key_source.generate(&format!("{holder} of {} until {expires:?}", identity.cluster))?;
@@ -255,7 +256,7 @@ impl Authority {
         identity: Identity,
     ) -> Result<Credentials, CredentialsError> {
         let chain = self.sign(params, key, self.issuer.top_ca())?;
-        Ok(Credentials::new(self.issuer.chain.clone(), chain, private_key(key), identity))
+        Ok(Credentials::new(self.issuer.chain.clone(), chain, private_key_der(key), identity))
     }
 
     /// Issues credentials, and writes them to `{name}.pem` and `{name}.key` in `dir`.
@@ -269,12 +270,12 @@ impl Authority {
         &self,
         identity: &Identity,
         dir: &Path,
-        name: &str,
+        file_stem: &str,
     ) -> Result<(PathBuf, PathBuf), CredentialsError> {
-        let certificate = dir.join(format!("{name}.pem"));
-        let key = dir.join(format!("{name}.key"));
-        self.issue(identity.clone())?.write(&certificate, &key)?;
-        Ok((certificate, key))
+        let certificate_path = dir.join(format!("{file_stem}.pem"));
+        let key_path = dir.join(format!("{file_stem}.key"));
+        self.issue(identity.clone())?.write(&certificate_path, &key_path)?;
+        Ok((certificate_path, key_path))
     }
 
     /// Returns the hash with which join tokens pin this CA.
@@ -286,7 +287,7 @@ impl Authority {
     /// Returns the CA against which to verify the certificate for a token, or `None` if the token pins an unrelated one.
     ///
     /// `signer_credentials` are those of the client that has fetched the pending join request from the cluster.
-    pub(in crate::quic) fn root_for<'a>(
+    pub(in crate::quic) fn trust_anchor_for<'a>(
         &'a self,
         pinned_hash: AuthorityHash,
         signer_credentials: &'a Credentials,
@@ -301,49 +302,49 @@ impl Authority {
         }
         // This is an intermediate CA whose root is not in `ca.pem`, so the token may pin that root.
         match signer_credentials.authorities.iter().find(|authority| is_pinned(authority)) {
-            Some(root) => names_as_issuer(top_ca, root).then_some(root),
+            Some(root) => claims_issuer(top_ca, root).then_some(root),
             // The signer does not know the root, but the cluster has accepted its own certificate from this CA.
             None => (signer_credentials.authorities == self.issuer.chain).then_some(top_ca),
         }
     }
 
     /// Issues a certificate for the public key of a joining node. Returns it in DER, followed by the intermediate CAs.
-    pub(in crate::quic) fn certify(
+    pub(in crate::quic) fn issue_for_joiner(
         &self,
         node: NodeId,
         cluster: &ClusterName,
-        key: PublicKey,
-        root: &CertificateDer<'_>,
+        public_key: PublicKey,
+        trust_anchor: &CertificateDer<'_>,
     ) -> Result<Vec<u8>, CredentialsError> {
         let params = certificate_params(&Identity { caller: Caller::Node(node), cluster: cluster.clone() })?;
-        let chain = self.sign(params, &Ed25519Key(key), root)?;
+        let chain = self.sign(params, &Ed25519PublicKey(public_key), trust_anchor)?;
         Ok(chain.iter().flat_map(|der| der.iter().copied()).collect())
     }
 
     fn sign(
         &self,
         mut params: CertificateParams,
-        key: &impl PublicKeyData,
-        root: &CertificateDer<'_>,
+        public_key: &impl PublicKeyData,
+        trust_anchor: &CertificateDer<'_>,
     ) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
         // A simulated CA must not read the system's clock.
         if matches!(self.key_source, KeySource::System) {
             self.issuer.check_dates()?;
         }
-        params.serial_number = Some(serial_number(key.der_bytes()));
-        self.issuer.sign(params, key, root)
+        params.serial_number = Some(serial_number(public_key.der_bytes()));
+        self.issuer.sign(params, public_key, trust_anchor)
     }
 }
 
 /// Returns the name that was passed to [`Authority::generate`], or `None` if another tool created the certificate.
 fn generated_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let subject = webpki::anchor_from_trusted_cert(certificate).ok()?.subject.to_vec();
-    let start =
+    let prefix_start =
         subject.windows(COMMON_NAME_PREFIX.len()).position(|part| part == COMMON_NAME_PREFIX.as_bytes())?;
-    String::from_utf8(subject[start + COMMON_NAME_PREFIX.len()..].to_vec()).ok()
+    String::from_utf8(subject[prefix_start + COMMON_NAME_PREFIX.len()..].to_vec()).ok()
 }
 
-fn private_key(key: &KeyPair) -> PrivateKeyDer<'static> {
+fn private_key_der(key: &KeyPair) -> PrivateKeyDer<'static> {
     PrivatePkcs8KeyDer::from(key.serialize_der()).into()
 }
 
@@ -359,9 +360,9 @@ fn certificate_params(identity: &Identity) -> Result<CertificateParams, Credenti
     Ok(params)
 }
 
-struct Ed25519Key(PublicKey);
+struct Ed25519PublicKey(PublicKey);
 
-impl PublicKeyData for Ed25519Key {
+impl PublicKeyData for Ed25519PublicKey {
     fn der_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -441,14 +442,14 @@ mod tests {
             (&own, &other, &other, None),
             (&own, &other, &root, None),
         ] {
-            let issuer = Issuer::new(private_key(ca.key()), vec![ca.der().clone()]).unwrap();
+            let issuer = Issuer::new(private_key_der(ca.key()), vec![ca.der().clone()]).unwrap();
             let authority = Authority { key_source: KeySource::System, issuer, certificate_pem: Vec::new() };
             let identity = Identity { caller: Caller::Operator, cluster: "demo".parse().unwrap() };
             let mut signer = authority.issue(identity).unwrap();
             signer.authorities = vec![trusted.der().clone()];
-            assert_eq!(authority.root_for(authority_hash(pinned.der()).unwrap(), &signer), expected);
+            assert_eq!(authority.trust_anchor_for(authority_hash(pinned.der()).unwrap(), &signer), expected);
         }
         let certificates = vec![vec![0].into(), namesake.der().clone(), root.der().clone()];
-        assert_eq!(Issuer::new(private_key(root.key()), certificates).unwrap().top_ca(), root.der());
+        assert_eq!(Issuer::new(private_key_der(root.key()), certificates).unwrap().top_ca(), root.der());
     }
 }

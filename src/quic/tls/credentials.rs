@@ -77,17 +77,21 @@ pub enum CredentialsError {
 impl Credentials {
     /// Reads credentials from the PEM files of the CA certificate, the holder's certificate, and its private key.
     ///
-    /// The `authority` file may contain several CAs, as it does during a CA rotation. The `certificate` file may also
+    /// The `authority_path` file may contain several CAs, as it does during a CA rotation. The `certificate_path` file may also
     /// contain intermediate certificates, in any order. The key must not be encrypted. One file may serve as all three.
     /// If the files have several certificates of the holder with their keys, the one that expires last counts.
     ///
     /// # Errors
     ///
     /// Fails if a file is missing or invalid, or if the certificate contains no [`Identity`]. The error names the file.
-    pub fn read(authority: &Path, certificate: &Path, key: &Path) -> Result<Credentials, CredentialsError> {
-        let mut authorities = read_certificates(authority)?;
-        let HolderChain { mut chain, identity, sender } = read_chain(certificate, key)?;
-        let is_single_file = authority == certificate;
+    pub fn read(
+        authority_path: &Path,
+        certificate_path: &Path,
+        key_path: &Path,
+    ) -> Result<Credentials, CredentialsError> {
+        let mut authorities = read_certificates(authority_path)?;
+        let HolderChain { mut chain, identity, sender } = read_chain(certificate_path, key_path)?;
+        let is_single_file = authority_path == certificate_path;
         if is_single_file {
             // All certificates after the holder's are trusted CAs. Only the intermediate ones also stay in the chain.
             let (roots, intermediates): (Vec<_>, _) = chain.drain(1..).partition(is_self_signed);
@@ -96,17 +100,17 @@ impl Credentials {
         }
         if authorities.is_empty() {
             return Err(unreadable(
-                authority,
+                authority_path,
                 "it lacks the certificate of the cluster's CA; append ca.pem".to_owned(),
             ));
         }
-        let mut keys = read_keys(key)?;
+        let mut keys = read_keys(key_path)?;
         let key_index = if keys.len() == 1 {
             0
         } else {
             // If no key matches, use the first: TLS then reports the mismatch.
             let leaf = &chain[0];
-            keys.iter().position(|candidate| certifies_key(leaf, candidate)).unwrap_or(0)
+            keys.iter().position(|candidate| matches_private_key(leaf, candidate)).unwrap_or(0)
         };
         Ok(Credentials { authorities, chain, key: keys.swap_remove(key_index), identity, sender })
     }
@@ -118,12 +122,12 @@ impl Credentials {
     /// # Errors
     ///
     /// Returns [`CredentialsError::Unwritable`] if a file cannot be written.
-    pub fn write(&self, certificate: &Path, key: &Path) -> Result<(), CredentialsError> {
-        if certificate == key {
-            return write_file(key, self.to_pem().as_bytes(), Visibility::Owner)
-                .map_err(|error| unwritable(key, &error));
+    pub fn write(&self, certificate_path: &Path, key_path: &Path) -> Result<(), CredentialsError> {
+        if certificate_path == key_path {
+            return write_file(key_path, self.to_pem().as_bytes(), Visibility::Owner)
+                .map_err(|error| unwritable(key_path, &error));
         }
-        write_pair(certificate, certificates_in_pem(&self.chain), key, &self.key)
+        write_pair(certificate_path, certificates_in_pem(&self.chain), key_path, &self.key)
     }
 
     pub(in crate::quic) fn new(
@@ -155,10 +159,10 @@ impl Credentials {
     /// Returns `None` if a certificate cannot be parsed.
     #[must_use]
     pub fn expires(&self) -> Option<u64> {
-        let last_authority_expiry = self.authorities.iter().filter_map(expiry).max()?;
+        let last_authority_expiry = self.authorities.iter().filter_map(expiry_unix_secs).max()?;
         let mut earliest_expiry = last_authority_expiry;
         for certificate in &self.chain {
-            earliest_expiry = earliest_expiry.min(expiry(certificate)?);
+            earliest_expiry = earliest_expiry.min(expiry_unix_secs(certificate)?);
         }
         Some(earliest_expiry)
     }
@@ -261,7 +265,7 @@ fn encode_pem(label: &str, der: &[u8]) -> String {
 }
 
 /// Returns whether a certificate contains the public key that belongs to `key`.
-pub(super) fn certifies_key(certificate: &CertificateDer<'_>, key: &PrivateKeyDer<'_>) -> bool {
+pub(super) fn matches_private_key(certificate: &CertificateDer<'_>, key: &PrivateKeyDer<'_>) -> bool {
     let Ok((_, certificate)) = x509_parser::parse_x509_certificate(certificate) else { return false };
     let Ok(key) = crypto_provider().key_provider.load_private_key(key.clone_key()) else { return false };
     key.public_key()
@@ -312,13 +316,13 @@ fn read_chain(path: &Path, key_path: &Path) -> Result<HolderChain, CredentialsEr
     let leaf_index = chain.iter().position(|certificate| Identity::of(certificate).is_ok()).unwrap_or(0);
     chain[..=leaf_index].rotate_right(1);
     // A renewed certificate may have been appended to the old one. Of those that have a key, use the one that expires last.
-    let mut candidate_leaves = take_duplicate_leaves(&mut chain);
+    let mut candidate_leaves = take_other_leaves(&mut chain);
     if !candidate_leaves.is_empty() {
         // Without readable keys, the first certificate stays.
         let keys = read_keys(key_path).unwrap_or_default();
         candidate_leaves.insert(0, chain[0].clone());
-        candidate_leaves.retain(|leaf| keys.iter().any(|key| certifies_key(leaf, key)));
-        if let Some(latest_leaf) = candidate_leaves.into_iter().max_by_key(expiry) {
+        candidate_leaves.retain(|leaf| keys.iter().any(|key| matches_private_key(leaf, key)));
+        if let Some(latest_leaf) = candidate_leaves.into_iter().max_by_key(expiry_unix_secs) {
             chain[0] = latest_leaf;
         }
     }
@@ -328,7 +332,7 @@ fn read_chain(path: &Path, key_path: &Path) -> Result<HolderChain, CredentialsEr
 }
 
 /// Removes and returns all further certificates of the holder that the first certificate names.
-fn take_duplicate_leaves(chain: &mut Vec<CertificateDer<'static>>) -> Vec<CertificateDer<'static>> {
+fn take_other_leaves(chain: &mut Vec<CertificateDer<'static>>) -> Vec<CertificateDer<'static>> {
     let Ok((leaf_identity, leaf_sender)) = holder_of(&chain[0]) else { return Vec::new() };
     let has_same_holder = |certificate: &CertificateDer<'_>| {
         holder_of(certificate).is_ok_and(|(identity, sender)| {
@@ -344,13 +348,13 @@ fn is_authority(certificate: &CertificateDer<'_>) -> bool {
 }
 
 pub(in crate::quic) fn is_self_signed(certificate: &CertificateDer<'_>) -> bool {
-    names_as_issuer(certificate, certificate)
+    claims_issuer(certificate, certificate)
 }
 
 /// Returns whether `certificate` claims to be issued by `issuer`. This checks no signature.
 ///
 /// The names must match, and so must the key identifiers if both certificates have one.
-pub(super) fn names_as_issuer(certificate: &CertificateDer<'_>, issuer: &CertificateDer<'_>) -> bool {
+pub(super) fn claims_issuer(certificate: &CertificateDer<'_>, issuer: &CertificateDer<'_>) -> bool {
     let Some(certificate) = parse(certificate) else { return false };
     let Some(issuer) = parse(issuer) else { return false };
     let expected_key_id = certificate.iter_extensions().find_map(|extension| {
@@ -371,7 +375,7 @@ pub(super) fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
 }
 
 /// Returns when a certificate expires, in seconds since 1970.
-pub(in crate::quic) fn expiry(certificate: &CertificateDer<'_>) -> Option<u64> {
+pub(in crate::quic) fn expiry_unix_secs(certificate: &CertificateDer<'_>) -> Option<u64> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     u64::try_from(parsed.validity().not_after.timestamp()).ok()
 }
@@ -669,7 +673,7 @@ mod tests {
         let mut params = authority("ca");
         params.use_authority_key_identifier_extension = true;
         let new = params.signed_by(&KeyPair::generate().unwrap(), &old).unwrap();
-        assert!(names_as_issuer(new.der(), old.der()));
+        assert!(claims_issuer(new.der(), old.der()));
         assert!(!is_self_signed(new.der()));
         assert!(is_authority(new.der()));
         assert!(!is_self_signed(&vec![0].into()));

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
 /// Maximum number of symbolic links that are followed, as in Linux.
-const LINKS_MAX: usize = 40;
+const SYMLINKS_MAX: usize = 40;
 
 /// The paths that name the standard output.
 const STANDARD_OUTPUT_PATHS: [&str; 3] = ["/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"];
@@ -55,10 +55,10 @@ impl<'a> StagedFile<'a> {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
-        let target = follow_links(path);
+        let target = follow_symlinks(path);
         let open_in_place = || File::options().write(true).open(path).map(WriteMethod::InPlace);
         let must_keep_inode =
-            |metadata: &Metadata| !metadata.is_file() || platform::has_links_or_acl(path, metadata);
+            |metadata: &Metadata| !metadata.is_file() || platform::must_keep_inode(path, metadata);
         let method = if STANDARD_OUTPUT_PATHS.map(Path::new).contains(&path) {
             WriteMethod::StandardOutput
         } else if existing_metadata.as_ref().is_some_and(must_keep_inode) {
@@ -103,9 +103,9 @@ fn prevents_rename(error: &io::Error) -> bool {
 }
 
 /// Follows symbolic links, also to a file that does not exist yet.
-fn follow_links(path: &Path) -> PathBuf {
+fn follow_symlinks(path: &Path) -> PathBuf {
     let mut target = path.to_owned();
-    for _ in 0..LINKS_MAX {
+    for _ in 0..SYMLINKS_MAX {
         let Ok(link) = fs::read_link(&target) else { break };
         target = directory_of(&target).join(link);
     }
@@ -125,7 +125,7 @@ fn write_temporary(
     existing_metadata: Option<&Metadata>,
     visibility: Visibility,
 ) -> io::Result<NamedTempFile> {
-    let mut file = platform::create(directory_of(target), existing_metadata, visibility)?;
+    let mut file = platform::create_temporary(directory_of(target), existing_metadata, visibility)?;
     file.write_all(content)?;
     file.as_file().sync_all()?;
     Ok(file)
@@ -139,23 +139,23 @@ mod platform {
     use super::{File, Metadata, NamedTempFile, Path, Visibility, io};
 
     /// Returns whether a file is named by a descriptor, or has hard links or an access control list, which a new file would lack.
-    pub(super) fn has_links_or_acl(path: &Path, metadata: &Metadata) -> bool {
+    pub(super) fn must_keep_inode(path: &Path, metadata: &Metadata) -> bool {
         let is_descriptor = ["/dev/stderr", "/dev/fd", "/proc"].iter().any(|prefix| path.starts_with(prefix));
-        is_descriptor || metadata.nlink() > 1 || has_access_list(path)
+        is_descriptor || metadata.nlink() > 1 || has_acl(path)
     }
 
     #[cfg(target_os = "linux")]
-    fn has_access_list(path: &Path) -> bool {
+    fn has_acl(path: &Path) -> bool {
         rustix::fs::getxattr(path, "system.posix_acl_access", &mut [0_u8; 0]).is_ok()
     }
 
     #[cfg(not(target_os = "linux"))]
-    fn has_access_list(_: &Path) -> bool {
+    fn has_acl(_: &Path) -> bool {
         false
     }
 
     /// Creates a temporary file, with the owner and the mode of the file that it will replace.
-    pub(super) fn create(
+    pub(super) fn create_temporary(
         directory: &Path,
         existing_metadata: Option<&Metadata>,
         visibility: Visibility,
@@ -191,11 +191,15 @@ mod platform {
     use super::{Metadata, NamedTempFile, Path, Visibility, io};
 
     /// Any file may have an access control list.
-    pub(super) fn has_links_or_acl(_: &Path, _: &Metadata) -> bool {
+    pub(super) fn must_keep_inode(_: &Path, _: &Metadata) -> bool {
         true
     }
 
-    pub(super) fn create(directory: &Path, _: Option<&Metadata>, _: Visibility) -> io::Result<NamedTempFile> {
+    pub(super) fn create_temporary(
+        directory: &Path,
+        _: Option<&Metadata>,
+        _: Visibility,
+    ) -> io::Result<NamedTempFile> {
         NamedTempFile::new_in(directory)
     }
 

@@ -23,7 +23,7 @@ use crate::base::id::{ClusterName, NodeId};
 use crate::node::Caller;
 
 /// Last label of all names.
-const SUFFIX: &str = "rivven";
+const TOP_LEVEL_DOMAIN: &str = "rivven";
 
 /// The holder of a certificate, and its cluster.
 ///
@@ -76,13 +76,13 @@ impl Identity {
     /// Returns the DNS names for a certificate with this identity.
     #[must_use]
     pub(in crate::quic) fn names(&self) -> Vec<String> {
-        names_of(&self.caller.into(), &self.cluster)
+        dns_names_of(&self.caller.into(), &self.cluster)
     }
 }
 
 /// Returns the DNS names for the certificate of a principal.
-pub(super) fn names_of(holder: &Principal, cluster: &ClusterName) -> Vec<String> {
-    let mut names = vec![format!("{holder}.{cluster}.{SUFFIX}")];
+pub(super) fn dns_names_of(holder: &Principal, cluster: &ClusterName) -> Vec<String> {
+    let mut names = vec![format!("{holder}.{cluster}.{TOP_LEVEL_DOMAIN}")];
     if matches!(holder.role(), Caller::Node(_)) {
         names.push(server_name(cluster));
     }
@@ -136,18 +136,18 @@ impl fmt::Display for Identity {
 /// Returns the DNS name that the certificates of all nodes of a cluster contain.
 #[must_use]
 pub(in crate::quic) fn server_name(cluster: &ClusterName) -> String {
-    format!("{cluster}.{SUFFIX}")
+    format!("{cluster}.{TOP_LEVEL_DOMAIN}")
 }
 
 /// Returns the DNS name that only the certificate of this node contains.
 #[must_use]
 pub(in crate::quic) fn node_name(node: NodeId, cluster: &ClusterName) -> String {
-    format!("node-{node}.{cluster}.{SUFFIX}")
+    format!("node-{node}.{cluster}.{TOP_LEVEL_DOMAIN}")
 }
 
 /// Parses a DNS name of the form `<principal>.<cluster>.rivven`.
 fn parse_dns_name(name: &str) -> Option<(Principal, Identity)> {
-    let (prefix, cluster) = name.strip_suffix(SUFFIX)?.strip_suffix('.')?.rsplit_once('.')?;
+    let (prefix, cluster) = name.strip_suffix(TOP_LEVEL_DOMAIN)?.strip_suffix('.')?.rsplit_once('.')?;
     let is_named = prefix.contains('.');
     // DNS ignores case, so `Alice` must get the same access rules as `alice`.
     let parsed = if is_named { prefix.to_ascii_lowercase().parse() } else { prefix.parse() };

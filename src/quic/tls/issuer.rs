@@ -13,7 +13,9 @@ use rustls::sign::Signer;
 use webpki::{EndEntityCert, KeyUsage};
 use x509_parser::prelude::X509Certificate;
 
-use super::credentials::{CredentialsError, certifies_key, expiry, is_self_signed, names_as_issuer, parse};
+use super::credentials::{
+    CredentialsError, claims_issuer, expiry_unix_secs, is_self_signed, matches_private_key, parse,
+};
 use super::provider::crypto_provider;
 
 /// The signatures that all peers can verify.
@@ -29,10 +31,10 @@ static EXTRA_ALGORITHMS: &[(SignatureScheme, &SignatureAlgorithm)] = &[
     (SignatureScheme::ECDSA_NISTP521_SHA512, &rcgen::PKCS_ECDSA_P521_SHA512),
 ];
 /// Position of the issuer's name in a certificate, after the version, the serial number and the algorithm (RFC 5280 §4.1).
-const ISSUER_FIELD: usize = 3;
+const ISSUER_FIELD_INDEX: usize = 3;
 /// Positions of the signed fields (`tbsCertificate`) and of the signature in a certificate.
-const TBS_PART: usize = 0;
-const SIGNATURE_PART: usize = 2;
+const TBS_PART_INDEX: usize = 0;
+const SIGNATURE_PART_INDEX: usize = 2;
 
 /// The key of a CA, and its certificates.
 pub(super) struct Issuer {
@@ -47,13 +49,13 @@ pub(super) enum IssuerError {
     #[error(
         "it contains no usable private key: use Ed25519, ECDSA with P-256 or P-384, or RSA with 2048 to 4096 bits"
     )]
-    Key,
+    UnusableKey,
     #[error("it contains no certificate for the key in ca.key")]
     NoCertificate,
     #[error(
         "the certificate for the key in ca.key is not that of a CA: it needs the basic constraint CA:TRUE"
     )]
-    NoAuthority,
+    NotACa,
 }
 
 impl Issuer {
@@ -63,18 +65,19 @@ impl Issuer {
         mut certificates: Vec<CertificateDer<'static>>,
     ) -> Result<Issuer, IssuerError> {
         if signer_of(&key).is_none() {
-            return Err(IssuerError::Key);
+            return Err(IssuerError::UnusableKey);
         }
         // Each search below starts from the end, and so finds the match that expires last.
-        certificates.sort_by_key(expiry);
-        let mut next_position = certificates.iter().rposition(|certificate| certifies_key(certificate, &key));
+        certificates.sort_by_key(expiry_unix_secs);
+        let mut next_position =
+            certificates.iter().rposition(|certificate| matches_private_key(certificate, &key));
         let mut chain = Vec::new();
         while let Some(position) = next_position {
             let certificate = certificates.remove(position);
             next_position = if is_self_signed(&certificate) {
                 None
             } else {
-                certificates.iter().rposition(|candidate| names_as_issuer(&certificate, candidate))
+                certificates.iter().rposition(|candidate| claims_issuer(&certificate, candidate))
             };
             chain.push(certificate);
         }
@@ -82,7 +85,7 @@ impl Issuer {
         let is_authority =
             is_self_signed(issuing_ca) || parse(issuing_ca).is_some_and(|parsed| parsed.is_ca());
         if !is_authority {
-            return Err(IssuerError::NoAuthority);
+            return Err(IssuerError::NotACa);
         }
         Ok(Issuer { key, chain })
     }
@@ -110,12 +113,12 @@ impl Issuer {
 
     /// Signs a certificate that expires no later than the CAs. Returns it, followed by the intermediate CAs.
     ///
-    /// Fails unless a peer that trusts `root` would accept it.
+    /// Fails unless a peer that trusts `trust_anchor` would accept it.
     pub(super) fn sign(
         &self,
         mut params: CertificateParams,
-        key: &impl PublicKeyData,
-        root: &CertificateDer<'_>,
+        subject_key: &impl PublicKeyData,
+        trust_anchor: &CertificateDer<'_>,
     ) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
         let authorities: Vec<X509Certificate<'_>> = self.chain.iter().filter_map(|der| parse(der)).collect();
         let issuing_ca = authorities.first().ok_or(rcgen::Error::CouldNotParseCertificate)?;
@@ -125,18 +128,18 @@ impl Issuer {
         params.not_after = earliest_expiry.max(params.not_before);
         // The draft lacks the issuer's name and a signature. Both are filled in below.
         let draft = params.signed_by(
-            key,
+            subject_key,
             &rcgen::Issuer::new(CertificateParams::default(), PlaceholderSigner(algorithm)),
         )?;
         let mut certificate_parts = split_der_sequence(draft.der())?;
-        let mut tbs_fields = split_der_sequence(&certificate_parts[TBS_PART])?;
-        tbs_fields[ISSUER_FIELD] = issuing_ca.subject().as_raw().to_vec();
-        certificate_parts[TBS_PART] = join_der_sequence(&tbs_fields);
+        let mut tbs_fields = split_der_sequence(&certificate_parts[TBS_PART_INDEX])?;
+        tbs_fields[ISSUER_FIELD_INDEX] = issuing_ca.subject().as_raw().to_vec();
+        certificate_parts[TBS_PART_INDEX] = join_der_sequence(&tbs_fields);
         let signature = signer
-            .sign(&certificate_parts[TBS_PART])
+            .sign(&certificate_parts[TBS_PART_INDEX])
             .map_err(|error| CredentialsError::Authority(error.to_string()))?;
         let signature_bits = signature.len() * 8;
-        certificate_parts[SIGNATURE_PART] =
+        certificate_parts[SIGNATURE_PART_INDEX] =
             yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature, signature_bits));
         let intermediates = self.chain.iter().filter(|authority| !is_self_signed(authority)).cloned();
         let chain: Vec<_> =
@@ -146,7 +149,7 @@ impl Issuer {
             usages.push(KeyUsage::server_auth());
         }
         for usage in usages {
-            verify(&chain, root, usage).map_err(|error| {
+            verify(&chain, trust_anchor, usage).map_err(|error| {
                 // Keep only the name of the error, because its details are raw bytes.
                 let error_name: String = error.to_string().chars().take_while(char::is_ascii_alphanumeric).collect();
                 CredentialsError::Authority(format!(
@@ -162,12 +165,13 @@ impl Issuer {
 /// Verifies a chain as of its last second, which needs no clock.
 fn verify(
     chain: &[CertificateDer<'_>],
-    root: &CertificateDer<'_>,
+    trust_anchor: &CertificateDer<'_>,
     usage: KeyUsage,
 ) -> Result<(), webpki::Error> {
     let end_entity = EndEntityCert::try_from(&chain[0])?;
-    let anchors = [webpki::anchor_from_trusted_cert(root)?];
-    let time = UnixTime::since_unix_epoch(Duration::from_secs(expiry(&chain[0]).unwrap_or_default()));
+    let anchors = [webpki::anchor_from_trusted_cert(trust_anchor)?];
+    let time =
+        UnixTime::since_unix_epoch(Duration::from_secs(expiry_unix_secs(&chain[0]).unwrap_or_default()));
     let algorithms = crypto_provider().signature_verification_algorithms.all;
     let intermediates = &chain[1..];
     let revocation_options = None;

@@ -9,7 +9,7 @@ use rustls::{CipherSuite, SignatureScheme};
 pub(in crate::quic) fn crypto_provider() -> Arc<CryptoProvider> {
     match CryptoProvider::get_default() {
         // An application that was written for ring may have installed any provider for its other connections.
-        Some(installed) if cfg!(not(feature = "quic-aws-lc-rs")) && !is_sufficient(installed) => {
+        Some(installed) if cfg!(not(feature = "quic-aws-lc-rs")) && !supports_quic_and_ed25519(installed) => {
             tracing::warn!("the installed crypto provider lacks QUIC or Ed25519, so this endpoint uses ring");
             Arc::new(built_in_provider())
         }
@@ -19,7 +19,7 @@ pub(in crate::quic) fn crypto_provider() -> Arc<CryptoProvider> {
 }
 
 /// Returns whether a provider has the cipher of QUIC's first packets (RFC 9001 §5), and the keys of this crate's CA.
-fn is_sufficient(provider: &CryptoProvider) -> bool {
+fn supports_quic_and_ed25519(provider: &CryptoProvider) -> bool {
     let mut suites = provider.cipher_suites.iter().filter_map(|suite| suite.tls13());
     let has_initial_cipher = suites
         .any(|suite| suite.common.suite == CipherSuite::TLS13_AES_128_GCM_SHA256 && suite.quic.is_some());
@@ -46,15 +46,15 @@ mod tests {
     #[test]
     fn provider_without_the_initial_cipher_is_insufficient() {
         let mut provider = built_in_provider();
-        assert!(is_sufficient(&provider));
+        assert!(supports_quic_and_ed25519(&provider));
         provider.cipher_suites.retain(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
-        assert!(!is_sufficient(&provider));
+        assert!(!supports_quic_and_ed25519(&provider));
     }
 
     #[test]
     fn provider_without_ed25519_is_insufficient() {
         let mut provider = built_in_provider();
         provider.signature_verification_algorithms.mapping = &[];
-        assert!(!is_sufficient(&provider));
+        assert!(!supports_quic_and_ed25519(&provider));
     }
 }

@@ -13,7 +13,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 
 use crate::application::access::Sender;
-use crate::quic::tls::credentials::expiry;
+use crate::quic::tls::credentials::expiry_unix_secs;
 use crate::quic::tls::identity::holder_of;
 
 /// Receives the holder (the principal and the certificate ID) of a certificate whose only fault is that it has expired.
@@ -74,7 +74,7 @@ impl ClientCertVerifier for ExpiryRecorder {
         let verdict = verify_at(now);
         // A certificate that passes as of its last valid second was rejected only for its expiry.
         if verdict.is_err()
-            && let Some(not_after_secs) = expiry(end_entity)
+            && let Some(not_after_secs) = expiry_unix_secs(end_entity)
             && not_after_secs < now.as_secs()
             && verify_at(UnixTime::since_unix_epoch(Duration::from_secs(not_after_secs))).is_ok()
             && let Ok((_identity, holder)) = holder_of(end_entity)
