@@ -1,6 +1,7 @@
 //! (Ours) Counts what each rule has checked, and how often each exemption has applied.
 //!
-//! A rule that never meets its subject passes every sweep, and line coverage does not show that.
+//! A rule that never gets a case to check passes every sweep over many seeds, and line coverage does not show that. An
+//! *exemption* is a known reason not to check a case.
 
 use rivven_cluster::sorted_map::SortedMap;
 use serde::{Deserialize, Serialize};
@@ -9,21 +10,22 @@ use super::exemptions::Exemption;
 use crate::kit::faults::WorldKind;
 use crate::kit::rule::Rule;
 
-/// How often something has happened.
+/// How often a rule was checked, or an exemption has applied.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Count {
-    /// Number of runs in which it has happened.
+    /// Number of runs with at least one case.
     pub runs: u64,
-    /// Number of times that it has happened in all runs.
+    /// Number of cases in all runs together.
     pub cases: u64,
 }
 
 /// The counts of one run, or of many.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Tally {
-    /// The cases that each rule has checked. The name is a key in the JSON of saved sweeps.
+    /// The cases that each rule has checked. The field's name is a key in the JSON of saved sweeps.
     judged: SortedMap<Rule, Count>,
+    /// The cases that each exemption has left unchecked.
     exempted: SortedMap<Exemption, Count>,
 }
 
@@ -31,22 +33,22 @@ impl Tally {
     /// Counts cases that a rule has checked in this run.
     pub(super) fn count_checks(&mut self, rule: Rule, cases: u64) {
         if cases > 0 {
-            self.judged.entry(rule).or_insert(Count { runs: 1, cases: 0 }).cases += cases;
+            add_cases_of_one_run(&mut self.judged, rule, cases);
         }
     }
 
     /// Counts a case that is not checked in this run.
     pub(super) fn count_exemption(&mut self, exemption: Exemption) {
-        self.exempted.entry(exemption).or_insert(Count { runs: 1, cases: 0 }).cases += 1;
+        add_cases_of_one_run(&mut self.exempted, exemption, 1);
     }
 
     /// Adds the counts of other runs.
     pub fn add(&mut self, other: &Tally) {
-        add(&mut self.judged, &other.judged);
-        add(&mut self.exempted, &other.exempted);
+        add_counts(&mut self.judged, &other.judged);
+        add_counts(&mut self.exempted, &other.exempted);
     }
 
-    /// Returns what a rule has checked.
+    /// Returns how often a rule was checked.
     pub fn judged(&self, rule: Rule) -> Count {
         self.judged.get(&rule).copied().unwrap_or_default()
     }
@@ -56,15 +58,26 @@ impl Tally {
         self.exempted.get(&exemption).copied().unwrap_or_default()
     }
 
-    /// Returns the rules that have checked a case in too few of these runs, each with the number of runs that it needs.
+    /// Returns the rules that were checked in too few of `run_count` runs, each with its required number of runs.
     pub fn idle_rules(&self, run_count: u64, world: WorldKind) -> Vec<(Rule, u64)> {
-        let required_runs =
-            Rule::ALL.iter().map(|rule| (*rule, run_count * min_runs_per_thousand(*rule, world) / 1000));
-        required_runs.filter(|(rule, required_runs)| self.judged(*rule).runs < *required_runs).collect()
+        let mut idle_rules = Vec::new();
+        for &rule in Rule::ALL {
+            let required_runs = run_count * min_runs_per_thousand(rule, world) / 1000;
+            if self.judged(rule).runs < required_runs {
+                idle_rules.push((rule, required_runs));
+            }
+        }
+        idle_rules
     }
 }
 
-fn add<K: Copy + Ord>(sums: &mut SortedMap<K, Count>, counts: &SortedMap<K, Count>) {
+/// Adds cases to the counts of a single run, in which `runs` is always 1.
+fn add_cases_of_one_run<K: Ord>(counts: &mut SortedMap<K, Count>, key: K, cases: u64) {
+    let count = counts.entry(key).or_insert(Count { runs: 1, cases: 0 });
+    count.cases += cases;
+}
+
+fn add_counts<K: Copy + Ord>(sums: &mut SortedMap<K, Count>, counts: &SortedMap<K, Count>) {
     for (key, count) in counts {
         let sum = sums.entry(*key).or_default();
         sum.runs += count.runs;
@@ -72,12 +85,12 @@ fn add<K: Copy + Ord>(sums: &mut SortedMap<K, Count>, counts: &SortedMap<K, Coun
     }
 }
 
-/// Returns the number of runs in a thousand in which a rule must check.
+/// Returns the minimum number of runs in a thousand that must check a rule. It is lower if the rule's cases are rare.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the subjects of the others occur in most runs")]
 fn min_runs_per_thousand(rule: Rule, world: WorldKind) -> u64 {
-    let is_pure = world == WorldKind::Pure;
     match rule {
-        Rule::Diagnosis | Rule::Repair | Rule::Divergence | Rule::Lies if !is_pure => 0,
+        // Only the pure world, which drives sans-IO nodes, injects the faults that these rules are about.
+        Rule::Diagnosis | Rule::Repair | Rule::Divergence | Rule::Lies if world != WorldKind::Pure => 0,
         Rule::Repair | Rule::Divergence => 2,
         Rule::Diagnosis | Rule::Replay | Rule::Survivor | Rule::Leadership => 10,
         Rule::Continuity | Rule::Procedures => 40,

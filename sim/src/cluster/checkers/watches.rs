@@ -5,29 +5,22 @@
 use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::knobs::Knob;
-use rivven_cluster::kv::{Changes, Entry, Range, SCANNED_BYTES_MAX};
+use rivven_cluster::kv::{Changes, Entry, Range};
 use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
-/// One answer to a client that watches keys.
+/// One response to a client that watches keys.
 #[derive(Clone, Debug)]
 pub struct WatchResponse {
     /// Number of the watch, unique in the run.
     pub watch_id: u64,
-    /// The keys.
+    /// The watched keys.
     pub range: Range,
-    /// Index up to which the client had all changes before.
+    /// The position of the watch: the client asked for the changes after this log index.
     pub after: LogIndex,
-    /// The answer.
+    /// The delivered changes, and the new position of the watch (`until`).
     pub changes: Changes,
-}
-
-/// Compares a change with the one in the log. An answer that reaches its size limit omits the previous values of keys.
-fn matches_logged_change(delivered: &Change<Entry>, expected: &Change<Entry>) -> bool {
-    let may_omit_previous_value = Knob::ScanBytes.or(SCANNED_BYTES_MAX) < SCANNED_BYTES_MAX;
-    (delivered.at, &delivered.key, &delivered.after) == (expected.at, &expected.key, &expected.after)
-        && (delivered.before == expected.before || (may_omit_previous_value && delivered.before.is_none()))
 }
 
 /// Remembers the changes that clients received of the keys that they watch.
@@ -37,47 +30,51 @@ pub struct Watches {
     rejected_watches: Vec<RejectedWatch>,
 }
 
-/// A watch that could not continue after the index `after`, while the log ended at `until`.
+/// A watch that was rejected because the changes after its position were compacted.
 struct RejectedWatch {
     range: Range,
-    after: LogIndex,
-    until: LogIndex,
+    /// The log index after which the watch wanted to continue.
+    position: LogIndex,
+    /// Last index of the longest log at the time of the rejection.
+    last_index: LogIndex,
+}
+
+impl RejectedWatch {
+    /// Returns whether the watch would have delivered this change before it was rejected.
+    fn has_missed(&self, change: &Change<Entry>) -> bool {
+        self.position < change.at && change.at <= self.last_index && self.range.contains(&change.key)
+    }
 }
 
 impl Watches {
-    /// Records an answer.
+    /// Records a response.
     pub fn record_response(&mut self, response: WatchResponse) {
         self.responses.push(response);
     }
 
-    /// Records that a watch could not continue after an index, while the log ended at `until`.
-    pub fn record_rejection(&mut self, range: Range, after: LogIndex, until: LogIndex) {
-        self.rejected_watches.push(RejectedWatch { range, after, until });
+    /// Records that a watch could not continue after `position`, while the log ended at `last_index`.
+    pub fn record_rejection(&mut self, range: Range, position: LogIndex, last_index: LogIndex) {
+        self.rejected_watches.push(RejectedWatch { range, position, last_index });
     }
 
-    /// Checks that only watches were rejected whose own keys had changed. The log was read up to `last_read_index`.
+    /// Checks that a watch was rejected only if its own keys had changed. `logged_changes` is complete up to
+    /// `last_read_index`.
     pub fn check_rejections(&self, logged_changes: &[Change<Entry>], last_read_index: LogIndex) -> Verdict {
         // A store that remembers few key prefixes attributes changes to their neighbors, too.
-        let is_prefix_limit_lowered = Knob::ChangeGroups.or(usize::MAX) < usize::MAX;
-        if is_prefix_limit_lowered {
+        if is_lowered(Knob::ChangeGroups) {
             return Ok(());
         }
-        let is_rejection_justified = |RejectedWatch { range, after, until }: &&RejectedWatch| {
-            let is_missed = |change: &Change<Entry>| {
-                *after < change.at && change.at <= *until && range.contains(&change.key)
-            };
-            let is_beyond_read_log = *until > last_read_index;
-            is_beyond_read_log || logged_changes.iter().any(is_missed)
-        };
-        match self.rejected_watches.iter().find(|watch| !is_rejection_justified(watch)) {
-            None => Ok(()),
-            Some(RejectedWatch { range, after, .. }) => broken(
-                Rule::Watches,
-                format!(
-                    "a watch of {range:?} was rejected, although nothing in it has changed after {after}"
-                ),
-            ),
+        for watch in &self.rejected_watches {
+            let is_checkable = watch.last_index <= last_read_index;
+            if is_checkable && !logged_changes.iter().any(|change| watch.has_missed(change)) {
+                let RejectedWatch { range, position, .. } = watch;
+                let description = format!(
+                    "a watch of {range:?} was rejected, although nothing in it has changed after {position}"
+                );
+                return broken(Rule::Watches, description);
+            }
         }
+        Ok(())
     }
 
     /// Returns the number of changes that clients received.
@@ -85,39 +82,66 @@ impl Watches {
         self.responses.iter().map(|response| response.changes.changes.len()).sum()
     }
 
-    /// Compares all answers with the changes of the log, which was read up to `last_read_index`.
-    pub fn check(&self, changes: &[Change<Entry>], last_read_index: LogIndex) -> Verdict {
-        let mut watch_positions: SortedMap<u64, LogIndex> = SortedMap::new();
-        for WatchResponse { watch_id, range, after, changes: received } in &self.responses {
-            let previous_position = watch_positions.insert(*watch_id, received.until);
-            if received.until < *after
-                || previous_position.is_some_and(|previous_position| previous_position != *after)
-            {
+    /// Compares all responses with `logged_changes`, which is complete up to `last_read_index`.
+    pub fn check(&self, logged_changes: &[Change<Entry>], last_read_index: LogIndex) -> Verdict {
+        let mut positions_by_watch: SortedMap<u64, LogIndex> = SortedMap::new();
+        for response in &self.responses {
+            let WatchResponse { watch_id, after, changes: received, .. } = response;
+            let previous_position = positions_by_watch.insert(*watch_id, received.until);
+            let goes_backward = received.until < *after;
+            let resumes_elsewhere = previous_position.is_some_and(|position| position != *after);
+            if goes_backward || resumes_elsewhere {
                 let description = format!(
                     "watch {watch_id} goes on after {after:?}, up to {}, and was at {previous_position:?}",
                     received.until
                 );
                 return broken(Rule::Watches, description);
             }
-            let first_expected_position = changes.partition_point(|change| change.at <= *after);
-            let until = last_read_index.min(received.until);
-            let expected = changes[first_expected_position..].iter().take_while(|change| change.at <= until);
-            let expected = expected.filter(|change| range.contains(&change.key));
-            let delivered = || received.changes.iter().filter(|change| change.at <= last_read_index);
-            let is_as_expected = delivered().count() == expected.clone().count()
-                && delivered()
-                    .zip(expected.clone())
-                    .all(|(delivered, expected)| matches_logged_change(delivered, expected));
-            if !is_as_expected {
-                let expected: Vec<&Change<Entry>> = expected.collect();
-                let description = format!(
-                    "watch {watch_id} of {range:?} got {received:?} after {after}, the log has {expected:?}"
-                );
-                return broken(Rule::Watches, description);
-            }
+            check_delivered_changes(response, logged_changes, last_read_index)?;
         }
         Ok(())
     }
+}
+
+/// Checks that a response has exactly the logged changes of its keys between its old and its new position.
+fn check_delivered_changes(
+    response: &WatchResponse,
+    logged_changes: &[Change<Entry>],
+    last_read_index: LogIndex,
+) -> Verdict {
+    let WatchResponse { watch_id, range, after, changes: received } = response;
+    let earlier_change_count = logged_changes.partition_point(|change| change.at <= *after);
+    let last_checked_index = last_read_index.min(received.until);
+    let expected = logged_changes[earlier_change_count..]
+        .iter()
+        .take_while(|change| change.at <= last_checked_index)
+        .filter(|change| range.contains(&change.key));
+    let delivered = received.changes.iter().filter(|change| change.at <= last_read_index);
+    let has_expected_count = delivered.clone().count() == expected.clone().count();
+    let mut pairs = delivered.zip(expected.clone());
+    if has_expected_count && pairs.all(|(delivered, expected)| matches_logged_change(delivered, expected)) {
+        return Ok(());
+    }
+    let expected: Vec<&Change<Entry>> = expected.collect();
+    let description =
+        format!("watch {watch_id} of {range:?} got {received:?} after {after}, the log has {expected:?}");
+    broken(Rule::Watches, description)
+}
+
+/// Compares a change with the one in the log. Its fields `before` and `after` are the key's old and new entry.
+fn matches_logged_change(delivered: &Change<Entry>, expected: &Change<Entry>) -> bool {
+    // A response that reaches its size limit omits the old entries. No run reaches the default limit.
+    let omits_old_entry = is_lowered(Knob::ScanBytes) && delivered.before.is_none();
+    delivered.at == expected.at
+        && delivered.key == expected.key
+        && delivered.after == expected.after
+        && (delivered.before == expected.before || omits_old_entry)
+}
+
+/// Returns whether this run has lowered a limit of the library.
+fn is_lowered(knob: Knob) -> bool {
+    // `or` returns its argument, unless the knob has a lower value.
+    knob.or(usize::MAX) < usize::MAX
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Fits the bursts of faults to the shape of a cluster.
+//! Draws the random faults of a run, from the kinds that the shape of its cluster allows.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::cluster::scenario::shape::{Shape, Store};
 use crate::kit::faults::bursts::{Plan, minority_size};
 use crate::kit::faults::{FaultKind, Window};
 
-/// Draws the faults of a run.
+/// Draws the faults of a run, in bursts with pauses between them.
 pub fn draw_plan(
     rng: Stream,
     world: WorldKind,
@@ -23,41 +23,52 @@ pub fn draw_plan(
     windows
 }
 
-/// Draws the faults of a brief run from the tape of a stream, as long as it has bytes.
+/// Draws the faults of a fuzzer's run until the *tape* of `rng`, the input bytes that determine its draws, is used up.
 pub(crate) fn draw_plan_from_tape(mut rng: Stream, shape: &Shape) -> Vec<Window> {
+    /// Time without faults at the start and at the end of the run.
+    const MARGIN_MS: u64 = 200;
+    const FAULT_DURATION_MS_MAX: u64 = 600;
+
     let mut plan = Plan::new(WorldKind::Pure, shape.nodes, shape.initial_members(), shape.faults_until);
     let kinds = plan.kinds(|kind| kind.fits(WorldKind::Pure, shape));
-    let mut now_ms = 200;
-    while rng.tape_left() > 0 && now_ms < shape.faults_until {
-        now_ms += rng.below(256);
-        plan.add_random_fault(&mut rng, &kinds, now_ms, (now_ms + 600).min(shape.faults_until - 200));
+    let mut start_ms = MARGIN_MS;
+    while rng.tape_left() > 0 && start_ms < shape.faults_until {
+        // One byte of the tape is the delay after the start of the previous fault.
+        start_ms += rng.below(256);
+        let latest_end_ms = (start_ms + FAULT_DURATION_MS_MAX).min(shape.faults_until - MARGIN_MS);
+        plan.add_random_fault(&mut rng, &kinds, start_ms, latest_end_ms);
     }
     plan.windows
 }
 
-/// Returns the number of nodes that may be lost for good, if operators remove or demote `removed_count` initial members.
+/// Returns the number of nodes that may be lost permanently without losing the quorum.
 ///
-/// Only the remaining initial members count, because the others may not have joined yet.
+/// Operators remove or demote `removed_count` initial members. Only the remaining ones count towards the quorum, because
+/// other nodes may not have joined yet.
 pub fn budget(shape: &Shape, removed_count: usize) -> usize {
     minority_size(shape.initial_members(), removed_count)
 }
 
 /// Returns the nodes that never come back under their IDs.
 ///
-/// A node with a damaged disk is not among them: its disk is quarantined, and it joins again. A node with a wiped disk is
-/// rejected.
+/// These are the nodes whose disks are wiped or rolled back, which the cluster rejects. A node with a damaged disk is not
+/// among them: it quarantines its store, and joins again.
 pub fn lost_nodes<'a>(windows: impl IntoIterator<Item = &'a Window>) -> BTreeSet<u64> {
-    let kinds = [FaultKind::DiskWiped, FaultKind::OldDisk, FaultKind::FounderEmptied];
-    let permanent_losses = windows.into_iter().filter(|window| kinds.contains(&window.fault.kind()));
-    permanent_losses.filter_map(|window| window.fault.target()).collect()
+    let disk_losses = [FaultKind::DiskWiped, FaultKind::OldDisk, FaultKind::FounderEmptied];
+    windows
+        .into_iter()
+        .filter(|window| disk_losses.contains(&window.fault.kind()))
+        .filter_map(|window| window.fault.target())
+        .collect()
 }
 
 impl FaultKind {
-    /// Checks that the kind is possible in this world and on its disks.
+    /// Returns whether this world can inject the fault, with the store that the shape uses.
     pub fn fits(self, world: WorldKind, shape: &Shape) -> bool {
-        let has_files = world == WorldKind::Turmoil || shape.store != Store::Batches;
+        // `Store::Batches` is an in-memory model, which only the pure world has. All other stores write disk blocks.
+        let has_blocks = world == WorldKind::Turmoil || shape.store != Store::Batches;
         let has_segments = shape.store == Store::Segments;
-        if self.needs_blocks() && !has_files {
+        if self.needs_blocks() && !has_blocks {
             return false;
         }
         if self.needs_segments() && !has_segments {
@@ -78,8 +89,8 @@ mod tests {
         for seed in 0..200 {
             let scenario = Scenario::draw(seed, WorldKind::Pure);
             assert_eq!(scenario, Scenario::draw(seed, WorldKind::Pure));
-            let budget = budget(&scenario.shape, voters_taken(&scenario.faults));
-            assert!(damaged_nodes(&scenario.faults).len() <= budget);
+            let damaged_count_max = budget(&scenario.shape, voters_taken(&scenario.faults));
+            assert!(damaged_nodes(&scenario.faults).len() <= damaged_count_max);
             for window in &scenario.faults {
                 assert!(window.begins < window.ends && window.ends <= scenario.shape.quorum_until);
                 assert!(window.fault.nodes().iter().all(|node| (1..=scenario.shape.nodes).contains(node)));
@@ -96,11 +107,11 @@ mod tests {
 
     #[test]
     fn disabling_one_fault_kind_leaves_the_others_unchanged() {
-        let whole = Scenario::draw(5, WorldKind::Pure);
-        let off = whole.faults[0].fault.kind();
-        let rest = Scenario::draw_without(5, WorldKind::Pure, &BTreeSet::from([off]));
+        let full = Scenario::draw(5, WorldKind::Pure);
+        let excluded_kind = full.faults[0].fault.kind();
+        let reduced = Scenario::draw_without(5, WorldKind::Pure, &BTreeSet::from([excluded_kind]));
         let expected: Vec<Window> =
-            whole.faults.into_iter().filter(|window| window.fault.kind() != off).collect();
-        assert_eq!(rest.faults, expected);
+            full.faults.into_iter().filter(|window| window.fault.kind() != excluded_kind).collect();
+        assert_eq!(reduced.faults, expected);
     }
 }

@@ -1,4 +1,6 @@
 //! Adds the faults of a user's state machine to a plan: it is slow, it fails, or it is not the same on all nodes.
+//!
+//! Times are in milliseconds from the start of the run.
 
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::rng::Stream;
@@ -11,7 +13,7 @@ use crate::cluster::scenario::shape::Shape;
 use crate::kit::faults::{Fault, FaultKind, Window};
 use crate::kit::runtime::choice::pick;
 
-/// ID of the first of these faults.
+/// ID of the first fault that this module adds.
 const FIRST_FAULT_ID: u64 = 2000;
 /// Time by which a cluster without faults has formed, in milliseconds.
 const FORMED_BY_MS: u64 = 2500;
@@ -26,37 +28,48 @@ pub fn add_state_machine_faults(
     shape: &mut Shape,
     faults: &mut Vec<Window>,
 ) {
-    // Only a state machine that verifies its snapshots notices that they are unreadable.
+    // Only a state machine that implements the optional verification of its snapshots notices that they are unreadable.
     let must_verify_snapshots = faults.iter().any(|window| window.fault == Fault::UnreadableState);
     let may_omit_methods = !must_verify_snapshots && !shape.is_large();
+    // A run with the default settings also leaves the optional methods of the state machine to their defaults.
     shape.has_default_methods = shape.has_defaults || (rng.chance(1, 6) && may_omit_methods);
+    // An offloaded state machine runs off the node's task, which is the default.
     shape.offloads = rng.chance(1, 2) || shape.has_default_methods;
+    // Alarms are the timers of the built-in ledger.
     shape.sets_alarms = rng.chance(1, 2) && shape.program == Program::Ledger;
     if world != WorldKind::Pure || shape.is_large() {
         return;
     }
     let mut plan = Plan::new(rng, shape, faults).numbered_from(FIRST_FAULT_ID);
-    let has_fault = |plan: &Plan<'_>, kind| plan.faults.iter().any(|window| window.fault.kind() == kind);
-    if has_fault(&plan, FaultKind::Divergence) {
-        return plan.maybe_make_divergence_silent();
+    if plan.has_fault(FaultKind::Divergence) {
+        plan.maybe_make_divergence_silent();
+        return;
     }
     if matches!(run_kind, Kind::Short | Kind::Lasting) {
+        // Of 24 runs, two get a poison pill, two a failing restore, and one a wrong initial member.
         match plan.rng.below(24) {
-            0 | 1 => plan.add_poison(),
+            0 | 1 => plan.add_poison_pill(),
             2 | 3 if !plan.shape.has_defaults => plan.add_failing_restore(),
-            4 => return plan.add_wrong_initial_member(),
+            4 => {
+                plan.add_wrong_initial_member();
+                return;
+            }
             _ => {}
         }
     }
-    let has_exclusive_operation =
-        [FaultKind::SplitBrain, FaultKind::Clone].into_iter().any(|kind| has_fault(&plan, kind));
-    if plan.shape.offloads && !has_exclusive_operation && plan.rng.chance(1, 2) {
+    let forbids_slow_machines = plan.has_fault(FaultKind::SplitBrain) || plan.has_fault(FaultKind::Clone);
+    if plan.shape.offloads && !forbids_slow_machines && plan.rng.chance(1, 2) {
         plan.add_slow_machines();
     }
 }
 
 impl Plan<'_> {
-    /// Draws a period of up to `duration_ms_max` milliseconds, after the cluster has formed and before the faults end.
+    fn has_fault(&self, kind: FaultKind) -> bool {
+        self.faults.iter().any(|window| window.fault.kind() == kind)
+    }
+
+    /// Draws the start and the end of a period after the cluster has formed, and before the faults end. It lasts from a
+    /// second up to `duration_ms_max`.
     pub(super) fn random_period(&mut self, duration_ms_max: u64) -> (u64, u64) {
         let start_ms = self.rng.between(FORMED_BY_MS, self.shape.faults_until - 1500);
         let end_ms = start_ms + self.rng.between(1000, duration_ms_max);
@@ -76,23 +89,24 @@ impl Plan<'_> {
         }
     }
 
-    fn add_poison(&mut self) {
+    /// Lets a client send a command on which the state machines fail.
+    fn add_poison_pill(&mut self) {
         let (start_ms, end_ms) = self.random_period(3000);
         self.add(start_ms, end_ms, Fault::Poison);
     }
 
-    /// Lets a node miss so much that it needs a snapshot.
+    /// Keeps a node down until it needs a snapshot, which its state machine then fails to restore for a while.
     fn add_failing_restore(&mut self) {
         let node = self.random_node();
         self.shape.snapshot_entries = self.shape.snapshot_entries.min(30);
         self.shape.retained_entries = self.shape.retained_entries.min(2);
-        // The node waits for two seconds after the first failure, and for four after the second.
+        // The node retries two seconds after the first failure, and four after the second. Both fit before the faults end.
         let start_ms = self.shape.faults_until - 7000;
         self.add(start_ms, start_ms + 1500, Fault::Restart { node });
         self.add(start_ms, start_ms + 5000, Fault::FailingRestore { node });
     }
 
-    /// Starts one initial member with another program or another state while the cluster forms.
+    /// Starts one initial member with another binary or another initial state while the cluster forms.
     fn add_wrong_initial_member(&mut self) {
         if self.shape.initial_members() > 1 {
             self.remove_faults_in(0, FORMED_BY_MS + 1000);
@@ -102,7 +116,9 @@ impl Plan<'_> {
         }
     }
 
-    /// Makes half of the divergences show only in a state that is too large for the frequent comparison.
+    /// In half of the runs, makes the divergence *silent*: it changes the state of a node, but not its results.
+    ///
+    /// The state is too large for the frequent comparison between nodes, so the fault lasts longer, and is the only one.
     fn maybe_make_divergence_silent(&mut self) {
         if self.rng.chance(1, 2) {
             return;

@@ -21,16 +21,20 @@
 //! After a recovery or a restore, the checkers continue from the committed entries and records that the surviving node
 //! held. They do not require any other data to survive. Locks, transactions, watches and registers are checked on both
 //! branches of the log.
+//!
+//! A *founding record* is a file that allows a node to bootstrap a cluster, so a node that has lost its disk cannot do so
+//! again. The *pure world* drives sans-IO nodes, and the *turmoil world* runs them over QUIC. Times are in milliseconds from
+//! the start of the run.
 
-use rivven_cluster::primitives::to_u64;
+use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::Stream;
 
 use crate::cluster::scenario::WorldKind;
 use crate::cluster::scenario::kind::VARIANT_COUNT;
-use crate::cluster::scenario::shape::{NODES_MAX, Shape};
+use crate::cluster::scenario::shape::{DISABLED, NODES_MAX, Shape};
 use crate::kit::faults::{Fault, FaultKind, Window};
 
-/// First ID of these faults, above the IDs of all others.
+/// ID of the first fault of an operation. The random faults have lower IDs.
 const FIRST_FAULT_ID: u64 = 1001;
 /// The node that bootstraps a cluster with a single initial member.
 const INITIAL_MEMBER: u64 = 1;
@@ -42,13 +46,18 @@ pub(super) const ALL_JOINED_BY_MS: u64 = 14_000;
 const PROMOTION_MS: u64 = 7000;
 /// Time after its start in which the initial member finds its cluster, or bootstraps another one, in milliseconds.
 const BOOTSTRAP_MS: u64 = 6000;
+/// Time that an operation should have between its start and the end of the faults, in milliseconds.
+const OPERATION_MS: u64 = 16_000;
+/// Interval between two gossip probes in a run that needs gossip, in milliseconds.
+pub(super) const FAST_GOSSIP_PERIOD_MS: u64 = 200;
 /// Longest time that a wall clock is wrong, in milliseconds.
 const WRONG_CLOCK_MS_MAX: u64 = 3500;
 /// Largest error of a wall clock, in seconds.
 const WALL_CLOCK_ERROR_SECONDS_MAX: u64 = 250_000_000;
 
-/// Adds the operation of this variant (see [`Kind::of`](crate::cluster::scenario::kind::Kind::of)). Changes the shape if the operation
-/// needs another one.
+/// Adds one operation, and changes the shape if the operation needs another one.
+///
+/// `variant` selects the operation. It is a number below [`VARIANT_COUNT`] that the seed determines.
 #[expect(clippy::wildcard_enum_match_arm, reason = "only the reassignments are left")]
 pub fn add_operation(
     variant: u64,
@@ -64,10 +73,9 @@ pub fn add_operation(
     let data_losses = [FaultKind::Recovery, FaultKind::Restore];
     let kinds: Vec<FaultKind> =
         FaultKind::ALL.iter().copied().chain(data_losses).filter(is_possible).collect();
-    let kind_index = variant * to_u64(kinds.len()) / VARIANT_COUNT;
-    let Some(kind) = usize::try_from(kind_index).ok().and_then(|kind_index| kinds.get(kind_index)) else {
-        return;
-    };
+    // Each entry of the list gets an equal share of the variants.
+    let kind_index = to_usize(variant * to_u64(kinds.len()) / VARIANT_COUNT);
+    let Some(kind) = kinds.get(kind_index) else { return };
     let mut plan = Plan::new(rng, shape, faults);
     match kind {
         FaultKind::Recovery => plan.add_recovery(),
@@ -84,6 +92,7 @@ pub fn add_operation(
         FaultKind::JointRemoval => plan.add_joint_removal(),
         FaultKind::Clone => plan.add_cloned_host(),
         FaultKind::WallClock => plan.add_wrong_wall_clocks(),
+        // Only `FaultKind::Reassignments` is left.
         _ => plan.add_reassignments(),
     }
 }
@@ -102,11 +111,12 @@ impl<'a> Plan<'a> {
         Plan { rng, shape, faults, next_id: FIRST_FAULT_ID }
     }
 
+    /// Sets the ID of the first fault that is added. Each module has its own range of IDs.
     pub(super) fn numbered_from(self, first_id: u64) -> Plan<'a> {
         Plan { next_id: first_id, ..self }
     }
 
-    /// Adds a fault. Here and in the other methods, times are in milliseconds from the start of the run.
+    /// Adds a fault with the next free ID.
     pub(super) fn add(&mut self, start_ms: u64, end_ms: u64, fault: Fault) {
         self.faults.push(Window { id: self.next_id, begins: start_ms, ends: end_ms, fault });
         self.next_id += 1;
@@ -117,7 +127,7 @@ impl<'a> Plan<'a> {
         self.rng.between(1, self.shape.nodes + 1)
     }
 
-    /// Ensures a minimum number of initial members.
+    /// Ensures a minimum number of initial members. Adds nodes, or turns joining nodes (`newcomers`) into initial members.
     pub(super) fn ensure_initial_members(&mut self, count_min: u64) {
         let missing_count = count_min.saturating_sub(self.shape.initial_members());
         self.shape.nodes = (self.shape.nodes + missing_count).min(NODES_MAX);
@@ -128,38 +138,50 @@ impl<'a> Plan<'a> {
     fn use_single_initial_member(&mut self) {
         self.shape.nodes = self.shape.nodes.max(3);
         self.shape.newcomers = self.shape.nodes - 1;
-        self.shape.replace_after = 0;
+        self.disable_voter_replacement();
     }
 
-    /// Removes the faults that damage or remove a node, and the lasting faults, for an operation that needs all nodes.
+    /// Keeps the cluster from replacing an unreachable voter with a standby learner.
+    pub(super) fn disable_voter_replacement(&mut self) {
+        self.shape.replace_after = DISABLED;
+    }
+
+    /// Removes the faults that damage, remove or demote a node, for an operation that needs all nodes.
+    ///
+    /// Also removes the *lasting* faults, which begin after the others have ended.
     pub(super) fn remove_node_losses(&mut self) {
         let faults_end_ms = self.shape.faults_until;
         self.faults.retain(|window| {
             let kind = window.fault.kind();
             let loses_node = kind.damages() || kind.takes_a_voter();
-            let begins_after_healing = window.begins >= faults_end_ms && !kind.is_procedure();
-            !loses_node && !begins_after_healing
+            let is_lasting = window.begins >= faults_end_ms && !kind.is_procedure();
+            !loses_node && !is_lasting
         });
     }
 
-    /// Draws the start of an operation, at least 16 s before the faults end. If they end too soon for that, the start is
-    /// within a second of `earliest_ms`.
+    /// Draws the start of an operation, at least [`OPERATION_MS`] before the faults end. If they end too soon for that, the
+    /// start is within a second of `earliest_ms`.
     fn random_start(&mut self, earliest_ms: u64, latest_ms: u64) -> u64 {
-        let latest_ms = latest_ms.min(self.shape.faults_until.saturating_sub(16_000)).max(earliest_ms + 1000);
-        self.rng.between(earliest_ms, latest_ms)
+        let latest_fitting_ms = latest_ms.min(self.shape.faults_until.saturating_sub(OPERATION_MS));
+        self.rng.between(earliest_ms, latest_fitting_ms.max(earliest_ms + 1000))
     }
 
-    /// Lets the faults last beyond this time.
+    /// Extends the fault phase beyond this time, unless it ends later anyway.
     fn extend_faults_beyond(&mut self, end_ms: u64) {
         self.shape.end_faults_at(self.shape.faults_until.max(end_ms + 1));
     }
 
-    /// Removes the other faults in this period.
+    /// Removes the faults that overlap this period, including its bounds.
     pub(super) fn remove_faults_in(&mut self, start_ms: u64, end_ms: u64) {
         self.faults.retain(|window| window.ends < start_ms || window.begins > end_ms);
     }
 
-    /// Adds up to two nodes that join the remaining one.
+    /// Removes the faults that have not ended before this time.
+    pub(super) fn remove_faults_from(&mut self, start_ms: u64) {
+        self.faults.retain(|window| window.ends < start_ms);
+    }
+
+    /// Lets `survivor` restart alone at `restart_ms`, and adds up to two new nodes (`successors`) that join it.
     fn add_survivor_and_joiners(&mut self, survivor: u64, restart_ms: u64) {
         let joiner_count = self.rng.below(3).min(NODES_MAX - self.shape.nodes);
         self.shape.nodes += joiner_count;
@@ -181,6 +203,7 @@ impl<'a> Plan<'a> {
         self.add_survivor_and_joiners(node, end_ms);
     }
 
+    /// Backs a node up at the start of the fault. At its end, all nodes are lost and the backup is restored.
     fn add_restore(&mut self) {
         self.ensure_initial_members(3);
         self.remove_node_losses();
@@ -199,18 +222,21 @@ impl<'a> Plan<'a> {
         self.add_survivor_and_joiners(node, end_ms);
     }
 
+    /// Adds `fault`, which wipes or damages the disk of the only initial member (the *founder*).
     fn lose_initial_members_disk(&mut self, fault: Fault, world: WorldKind) {
         self.use_single_initial_member();
         self.remove_node_losses();
         let start_ms = self.random_start(ALL_JOINED_BY_MS + 2000, 25_000);
-        // Two thirds of the runs in the pure world have a founding record.
-        if world == WorldKind::Pure && !start_ms.is_multiple_of(3) {
-            return self.lose_disk_with_founding_record(fault);
+        // The random start time doubles as a draw: two thirds of the runs in the pure world have a founding record.
+        let has_founding_record = world == WorldKind::Pure && !start_ms.is_multiple_of(3);
+        if has_founding_record {
+            self.lose_disk_with_founding_record(fault);
+            return;
         }
         let end_ms = start_ms + BOOTSTRAP_MS;
         self.remove_faults_in(start_ms - 1000, end_ms + BOOTSTRAP_MS);
         self.extend_faults_beyond(end_ms + BOOTSTRAP_MS);
-        // A node that restarts with another version is absent for a moment, too.
+        // An upgrade restarts the peers, which must stay reachable while the initial member searches for its cluster.
         self.shape.cancel_upgrade();
         if world == WorldKind::Turmoil && self.rng.chance(3, 4) {
             self.stall_initial_member(start_ms);
@@ -218,7 +244,7 @@ impl<'a> Plan<'a> {
         self.add(start_ms, end_ms, fault);
     }
 
-    /// Gives the initial member a founding record, and takes its disk at any time. In two of three cases, the other nodes
+    /// Gives the initial member a founding record, and adds `fault` at any time. In two of three cases, the other nodes
     /// cannot answer it for a while: it is cut off, or they are paused.
     fn lose_disk_with_founding_record(&mut self, fault: Fault) {
         self.shape.has_founding_record = true;
@@ -237,7 +263,8 @@ impl<'a> Plan<'a> {
         self.add(start_ms, end_ms, fault);
     }
 
-    /// Delays the initial member's last acknowledgements. That inflates its peers' round-trip estimates, and so QUIC's timeouts.
+    /// Delays the initial member's last packets before `end_ms`. That inflates its peers' round-trip estimates, and
+    /// with them QUIC's timeouts.
     fn stall_initial_member(&mut self, end_ms: u64) {
         self.remove_faults_in(end_ms - 2400, end_ms);
         for to in INITIAL_MEMBER + 1..=self.shape.nodes {
@@ -250,10 +277,10 @@ impl<'a> Plan<'a> {
         self.use_single_initial_member();
         self.remove_node_losses();
         let start_ms = self.random_start(ALL_JOINED_BY_MS, 18_000);
-        self.remove_faults_in(start_ms - PROMOTION_MS, u64::MAX);
+        self.remove_faults_from(start_ms - PROMOTION_MS);
         self.extend_faults_beyond(start_ms + 15_000);
         self.shape.cancel_upgrade();
-        self.shape.rest = None;
+        self.shape.cancel_workload_pause();
         self.add(start_ms, start_ms + 3000, Fault::Partition { island: vec![INITIAL_MEMBER] });
         self.add(start_ms, self.shape.faults_until - 1, Fault::SplitBrain { node: INITIAL_MEMBER });
     }
@@ -271,7 +298,7 @@ impl<'a> Plan<'a> {
         }
         self.remove_node_losses();
         // With gossip, the members would find each other in another way.
-        self.shape.gossip_period = 0;
+        self.shape.gossip_period = DISABLED;
         let start_ms = self.random_start(ALL_JOINED_BY_MS, 25_000);
         let end_ms = start_ms + self.rng.between(300, 2000);
         self.remove_faults_in(start_ms - 500, end_ms + 1000);
@@ -281,11 +308,12 @@ impl<'a> Plan<'a> {
     fn add_joint_removal(&mut self) {
         self.ensure_initial_members(5);
         self.remove_node_losses();
-        self.shape.replace_after = 0;
+        self.disable_voter_replacement();
         // No operator transfers the leadership, so a removed leader must choose its successor itself.
         self.faults.retain(|window| window.fault.kind() != FaultKind::HandOver);
         let initial_member_count = self.shape.initial_members();
         let removed_count = self.rng.between(2, initial_member_count - 1);
+        // The removed nodes have consecutive IDs, which wrap around after the last initial member.
         let first_index = self.rng.below(initial_member_count);
         let nodes = (first_index..first_index + removed_count)
             .map(|index| index % initial_member_count + 1)
@@ -303,7 +331,7 @@ impl<'a> Plan<'a> {
         let node = self.rng.between(1, self.shape.initial_members() + 1);
         self.remove_faults_in(start_ms - 500, end_ms + 1000);
         self.extend_faults_beyond(end_ms + 1000);
-        self.shape.gossip_period = 200;
+        self.shape.gossip_period = FAST_GOSSIP_PERIOD_MS;
         self.add(start_ms, end_ms, Fault::Clone { node });
     }
 
@@ -321,7 +349,7 @@ impl<'a> Plan<'a> {
         self.ensure_partitions();
         self.faults
             .retain(|window| !matches!(window.fault.kind(), FaultKind::ClockJump | FaultKind::ClockDrift));
-        // A node trusts its clock from the second reading on, after 10 s.
+        // A node trusts its wall clock only after its second reading, at about 10 s. The first fault falls on either side.
         let mut start_ms = self.rng.between(6000, 14_000);
         while start_ms + WRONG_CLOCK_MS_MAX < self.shape.faults_until {
             let end_ms = start_ms + self.rng.between(200, WRONG_CLOCK_MS_MAX);

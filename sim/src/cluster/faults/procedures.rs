@@ -5,7 +5,7 @@
 //! needs. The run continues until all of them are done.
 //!
 //! Half of the procedures start during the other faults. A host that joins with a token gets a new node ID, and may
-//! reuse the address of a member.
+//! reuse the address of a member. Times are in milliseconds from the start of the run.
 //!
 //! | Kind | What happens |
 //! |---|---|
@@ -28,7 +28,7 @@ use super::operations::{ALL_JOINED_BY_MS, Plan};
 use crate::cluster::scenario::WorldKind;
 use crate::cluster::scenario::conditions::{Program, RecordLimits};
 use crate::cluster::scenario::kind::VARIANT_COUNT;
-use crate::cluster::scenario::shape::{NEVER, Shape, Store};
+use crate::cluster::scenario::shape::{DISABLED, LIBRARY_DEFAULT, NEVER, Shape, Store};
 use crate::kit::faults::{Fault, FaultKind, Window};
 use crate::kit::runtime::choice::below;
 
@@ -38,8 +38,10 @@ const PROCEDURE_MS_MAX: u64 = 90_000;
 const DIVERGENCE_MS: u64 = 4500;
 /// Time for which a member must be silent before a joining node replaces it, in milliseconds.
 const SHORT_SILENCE_MS: u64 = 2000;
-/// An alternative to [`SHORT_SILENCE_MS`] that is much longer than a join.
+/// The same time in the other half of the runs, where it is much longer than a join.
 const LONG_SILENCE_MS: u64 = 6000;
+/// The value of `Shape::upgrade_at` with which no schedule upgrades the nodes, but an operator does.
+const UPGRADE_BY_OPERATOR: u64 = NEVER;
 
 /// The kinds of maintenance. A run with several kinds performs them in this order.
 const MAINTENANCE_KINDS: [FaultKind; 10] = [
@@ -55,11 +57,13 @@ const MAINTENANCE_KINDS: [FaultKind; 10] = [
     FaultKind::Ailment,
 ];
 
-/// Number of the first [`MAINTENANCE_KINDS`] that can be combined. The others need a period without other faults, which would leave
-/// too few faults in a run.
+/// Number of the first [`MAINTENANCE_KINDS`] that can be combined. The others need a period without other faults, which
+/// would leave too few faults in a run.
 const COMBINABLE_KIND_COUNT: usize = 7;
 
-/// Adds the maintenance of this variant (see [`Kind::of`](crate::cluster::scenario::kind::Kind::of)), and adapts the shape to it.
+/// Adds one kind of maintenance, and adapts the shape to it.
+///
+/// `variant` selects the kind. It is a number below [`VARIANT_COUNT`] that the seed determines.
 pub fn add_maintenance(
     variant: u64,
     rng: &mut Stream,
@@ -68,12 +72,13 @@ pub fn add_maintenance(
     faults: &mut Vec<Window>,
 ) {
     let kinds: Vec<FaultKind> = MAINTENANCE_KINDS.into_iter().filter(|kind| kind.is_of(world)).collect();
+    // Each kind gets an equal share of the variants.
     let kind_index = variant * to_u64(kinds.len()) / VARIANT_COUNT;
     let kind = kinds[to_usize(kind_index)];
     Plan::new(rng, shape, faults).add_maintenance(kind);
 }
 
-/// Adds several cluster operations at once, and adapts the shape to them.
+/// Adds constant reassignments and three random kinds of maintenance, and adapts the shape to them.
 pub fn add_combined_operations(
     rng: &mut Stream,
     world: WorldKind,
@@ -98,26 +103,29 @@ pub fn add_combined_operations(
 }
 
 impl Plan<'_> {
+    /// Adds one of the [`MAINTENANCE_KINDS`], and switches off the features that would interfere with it.
     #[expect(clippy::wildcard_enum_match_arm, reason = "only the divergence is left")]
     pub(super) fn add_maintenance(&mut self, kind: FaultKind) {
         self.ensure_initial_members(if kind == FaultKind::ScaleDown { 4 } else { 3 });
         self.remove_node_losses();
-        self.shape.replace_after = 0;
-        self.shape.downgrade_at = 0;
+        self.disable_voter_replacement();
+        self.shape.downgrade_at = DISABLED;
         self.shape.renews_certificates = false;
         let node = self.random_node();
         match kind {
             FaultKind::RollingUpgrade => {
-                // The operator upgrades the nodes, and no schedule does.
-                self.shape.upgrade_at = NEVER;
+                self.shape.upgrade_at = UPGRADE_BY_OPERATOR;
+                // Before the upgrade, a full session table would end sessions that are in use.
                 self.shape.knobs.remove(&Knob::Sessions);
                 self.add_procedure(Fault::RollingUpgrade);
             }
             FaultKind::ScaleUp => self.add_procedure(Fault::ScaleUp),
             FaultKind::RollingRestart => self.add_procedure(Fault::RollingRestart),
             FaultKind::VolumeReplacement => {
+                // The parity of the random node doubles as a coin toss.
                 let silence_ms = if node.is_multiple_of(2) { LONG_SILENCE_MS } else { SHORT_SILENCE_MS };
                 self.shape.set_knob(Knob::ReplacementMillis, silence_ms);
+                // One or two nodes with consecutive IDs, which wrap around. The upper bound of `between` is exclusive.
                 let replaced_count = self.rng.between(1, 3);
                 let nodes =
                     (0..replaced_count).map(|offset| (node + offset) % self.shape.nodes + 1).collect();
@@ -128,11 +136,12 @@ impl Plan<'_> {
             FaultKind::DiskFills => self.add_filling_disks(),
             FaultKind::UnreadableState => self.add_unreadable_state(),
             FaultKind::Ailment => self.add_slow_disks(node),
+            // Only `FaultKind::Divergence` is left.
             _ => self.add_divergence(node),
         }
     }
 
-    /// Adds a procedure. Half of them start during the other faults.
+    /// Adds a procedure. Half of them start during the other faults, except in a liveness mode (`trial`).
     fn add_procedure(&mut self, fault: Fault) {
         let faults_end_ms = self.shape.faults_until;
         let starts_during_faults = self.rng.chance(1, 2) && self.shape.trial.is_none();
@@ -160,13 +169,15 @@ impl Plan<'_> {
     /// Damages old records on the disks. The cache of recent records is off, so that reads find the damage.
     fn add_decay(&mut self) {
         self.ensure_large_records();
-        let shape = &mut *self.shape;
-        shape.rest = None;
-        let answer_bytes = 1_000_000;
-        let unwritten_bytes = 1_000_000;
-        shape.record_limits =
-            Some(RecordLimits { tail_bytes: 0, answer_bytes, unwritten_bytes, waiting: 8192 });
-        let faults_end_ms = shape.faults_until;
+        self.shape.cancel_workload_pause();
+        // `tail_bytes` is the size of that cache. The other limits are too high to matter.
+        self.shape.record_limits = Some(RecordLimits {
+            tail_bytes: 0,
+            answer_bytes: 1_000_000,
+            unwritten_bytes: 1_000_000,
+            waiting: 8192,
+        });
+        let faults_end_ms = self.shape.faults_until;
         self.add(faults_end_ms / 2, faults_end_ms - 1, Fault::Decay);
         self.shape.extend_quorum(PROCEDURE_MS_MAX);
     }
@@ -175,9 +186,9 @@ impl Plan<'_> {
     fn add_filling_disks(&mut self) {
         self.ensure_large_records();
         let start_ms = self.rng.between(3000, 5000);
-        self.remove_faults_in(start_ms, u64::MAX);
-        self.shape.rest = None;
-        self.shape.upgrade_at = 0;
+        self.remove_faults_from(start_ms);
+        self.shape.cancel_workload_pause();
+        self.shape.upgrade_at = DISABLED;
         self.shape.extend_faults(4000);
         let full_node_count = self.rng.between(1, self.shape.nodes + 1);
         for node in 1..=full_node_count {
@@ -187,28 +198,32 @@ impl Plan<'_> {
     }
 
     fn add_unreadable_state(&mut self) {
-        let is_upgraded_by_operator = self.shape.upgrade_at == NEVER;
-        if !is_upgraded_by_operator {
+        // The fault needs the built-in ledger from the start. A rolling upgrade keeps the application that it was drawn
+        // with.
+        if self.shape.upgrade_at != UPGRADE_BY_OPERATOR {
             self.shape.program = Program::Ledger;
         }
-        // A node cannot continue from an image whose state cannot be decoded.
+        // Snapshots are frequent, so that some fall into the fault.
         self.shape.snapshot_entries = 30;
+        // The flight recorder is off, because its recording cannot be replayed from an undecodable state.
         self.shape.records_flights = false;
         let start_ms = self.rng.between(1500, 3500);
         let end_ms = start_ms + self.rng.between(1500, 3500);
         self.add(start_ms, end_ms, Fault::UnreadableState);
     }
 
-    /// Lets a node answer differently, while nothing keeps the nodes from comparing their answers.
+    /// Lets the state machine of a node return wrong results. Removes all other faults, so that the nodes can compare
+    /// results.
     fn add_divergence(&mut self, node: u64) {
         let shape = &mut *self.shape;
         shape.program = Program::Ledger;
-        shape.upgrade_at = 0;
+        shape.upgrade_at = DISABLED;
         shape.retained_entries = 100;
-        shape.retained_bytes = 0;
+        shape.retained_bytes = LIBRARY_DEFAULT;
         let start_ms = shape.faults_until - DIVERGENCE_MS;
-        // A node has no answers to compare until it has joined.
-        if node > shape.initial_members() {
+        // A node has no results to compare until it has joined, so the fault is extended by the wait for that.
+        let is_joining_node = node > shape.initial_members();
+        if is_joining_node {
             shape.extend_faults(ALL_JOINED_BY_MS.saturating_sub(start_ms));
         }
         let end_ms = shape.faults_until - 1;

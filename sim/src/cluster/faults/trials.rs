@@ -1,26 +1,30 @@
-//! Plans the runs in a [liveness mode](Trial), and those in which a cluster is idle.
+//! Plans the runs in a liveness mode, and those in which a cluster is idle.
+//!
+//! In a liveness mode, or [`Trial`], every call must succeed. The *fault phase* of a run ends at `faults_until`. In the
+//! *quorum phase*, which ends at `quorum_until`, a minority has *lasting faults* while the other nodes must serve. Times are
+//! in milliseconds from the start of the run.
 
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::rng::{Seed, Stream};
 
-use super::operations::Plan;
+use super::operations::{FAST_GOSSIP_PERIOD_MS, Plan};
 use super::targeted::add_targeted_faults;
 use super::{budget, damaged_nodes, voters_taken};
 use crate::cluster::scenario::WorldKind;
 use crate::cluster::scenario::conditions::{Program, Traffic, Trial, WorkloadPause};
 use crate::cluster::scenario::kind::Kind;
-use crate::cluster::scenario::shape::{SLOW_LOOKUP_MS, Shape};
+use crate::cluster::scenario::shape::{DISABLED, LIBRARY_DEFAULT, SLOW_LOOKUP_MS, Shape};
 use crate::kit::faults::{Ailment, Fault, FaultKind, Window};
 use crate::kit::runtime::choice::{below, pick};
 
-/// ID of the first of these faults.
+/// ID of the first fault that this module adds.
 const FIRST_FAULT_ID: u64 = 4000;
 /// Time between the bursts of random faults and the start of the lasting faults, in milliseconds.
 const LASTING_FAULT_DELAY_MS: u64 = 2000;
-/// Time after the bursts by which the lasting faults have taken effect, in milliseconds.
+/// Time by which the fault phase is extended, so that the lasting faults take effect before it ends, in milliseconds.
 const FAULT_PHASE_EXTENSION_MS: u64 = 6000;
-/// Times for which the healthy quorum is checked, in milliseconds. A run draws one.
+/// Durations for which the healthy quorum is checked, in milliseconds. A run draws one, so one in five is long.
 const CHECK_DURATIONS_MS: [u64; 5] = [6000, 6000, 6000, 6000, LONG_CHECK_MS];
 /// A time that exceeds the 30 s of a node's longest timers.
 const LONG_CHECK_MS: u64 = 32_000;
@@ -29,7 +33,7 @@ const FORMED_BY_MS: u64 = 4000;
 /// Time without commands, in milliseconds. The sessions of the clients expire in its first five seconds.
 const IDLE_MS: u64 = 17_000;
 
-/// Completes the plan of a run of this kind, after all its other faults.
+/// Adds the last faults of a plan: the targeted ones, and those of a liveness mode or an idle period.
 pub fn finish_plan(
     run_kind: Kind,
     root_seed: Seed,
@@ -37,9 +41,9 @@ pub fn finish_plan(
     shape: &mut Shape,
     faults: &mut Vec<Window>,
 ) {
+    // The checks of these faults need a cluster that no other fault disturbs.
     let forbids_targeted_faults = faults.iter().any(|window| {
-        use FaultKind::{Ailment, Divergence, WrongFounder};
-        matches!(window.fault.kind(), Ailment | Divergence | WrongFounder)
+        matches!(window.fault.kind(), FaultKind::Ailment | FaultKind::Divergence | FaultKind::WrongFounder)
     });
     let has_targeted_faults = !matches!(run_kind, Kind::Graceful | Kind::Operation)
         && !shape.is_large()
@@ -62,12 +66,7 @@ fn plan_lasting_run(rng: &mut Stream, world: WorldKind, shape: &mut Shape, fault
     let mut plan = Plan::new(rng, shape, faults).numbered_from(FIRST_FAULT_ID);
     plan.ensure_initial_members(3);
     plan.enter_liveness_mode(Trial::Lasting);
-    // The number of further nodes that can fail without the loss of the quorum.
-    let spare_node_count = |plan: &Plan<'_>| {
-        let budget = budget(plan.shape, voters_taken(plan.faults.iter()));
-        budget.saturating_sub(damaged_nodes(plan.faults.iter()).len())
-    };
-    if spare_node_count(&plan) == 0 {
+    if plan.spare_node_count() == 0 {
         plan.remove_node_losses();
     }
     let damaged_node_ids = damaged_nodes(plan.faults.iter());
@@ -75,7 +74,11 @@ fn plan_lasting_run(rng: &mut Stream, world: WorldKind, shape: &mut Shape, fault
         (1..=plan.shape.nodes).filter(|node| !damaged_node_ids.contains(node)).collect();
     let start_ms = plan.shape.faults_until + LASTING_FAULT_DELAY_MS;
     plan.shape.extend_faults(FAULT_PHASE_EXTENSION_MS);
-    plan.shape.extend_quorum(plan.shape.service_bound() + pick(plan.rng, &CHECK_DURATIONS_MS));
+    // The quorum gets time to recover before it is checked.
+    let recovery_ms = plan.shape.service_bound();
+    let check_ms = *pick(plan.rng, &CHECK_DURATIONS_MS);
+    plan.shape.extend_quorum(recovery_ms + check_ms);
+    // In five of six runs, the clients' pauses are four times as long meanwhile.
     plan.shape.pace = *pick(plan.rng, &[1, 4, 4, 4, 4, 4]);
     let has_three_or_five_voters = matches!(plan.shape.nodes, 3 | 5) && plan.shape.newcomers == 0;
     if plan.shape.on_disk.is_some()
@@ -83,15 +86,18 @@ fn plan_lasting_run(rng: &mut Stream, world: WorldKind, shape: &mut Shape, fault
         && damaged_node_ids.is_empty()
         && plan.rng.chance(3, 4)
     {
-        return plan.lose_leader_during_fetch(start_ms);
+        plan.lose_leader_during_fetch(start_ms);
+        return;
     }
     // The diagnosis of a gray failure is checked without other faults.
     if world == WorldKind::Pure && damaged_node_ids.is_empty() && plan.rng.chance(1, 5) {
         let node = *pick(plan.rng, &healthy_nodes);
-        return plan.add_gray_failure(node, start_ms);
+        plan.add_gray_failure(node, start_ms);
+        return;
     }
-    let faulty_count_max = to_u64(spare_node_count(&plan));
-    for _ in 0..plan.rng.between(1, faulty_count_max + 1) {
+    let faulty_count_max = to_u64(plan.spare_node_count());
+    let faulty_count = plan.rng.between(1, faulty_count_max + 1);
+    for _ in 0..faulty_count {
         let node = healthy_nodes.remove(below(plan.rng, healthy_nodes.len()));
         plan.add_lasting_fault(world, node, start_ms);
     }
@@ -105,26 +111,29 @@ fn plan_graceful_run(rng: &mut Stream, shape: &mut Shape, faults: &mut Vec<Windo
     let procedure = *pick(plan.rng, &[RollingRestart, RollingRestart, RollingUpgrade, ScaleUp, ScaleDown]);
     plan.enter_liveness_mode(Trial::Graceful);
     let shape = &mut *plan.shape;
-    let formed_ms = FORMED_BY_MS + if shape.slow_names { 3 * SLOW_LOOKUP_MS } else { 0 };
+    let dns_delay_ms = if shape.slow_names { 3 * SLOW_LOOKUP_MS } else { 0 };
+    let formed_ms = FORMED_BY_MS + dns_delay_ms;
     shape.end_faults_at(formed_ms);
-    shape.rest = None;
-    // A scheduled upgrade kills the nodes, which is not graceful.
-    shape.upgrade_at = 0;
-    if procedure != RollingUpgrade && shape.program != Program::Map {
+    shape.cancel_workload_pause();
+    // A scheduled upgrade kills the nodes, which is not graceful. Without one, the ledger starts at its latest release.
+    shape.upgrade_at = DISABLED;
+    if procedure != RollingUpgrade && shape.has_ledger() {
         shape.program = Program::Ledger;
     }
-    // `add_maintenance` switches the CA rotation off. It is restored unless a node joins, whose token is for the first CA.
+    // `add_maintenance` switches the rotation of the certificate authority (CA) off. It is switched back on, unless a node
+    // joins: its token is valid only for the first CA.
     let rotates_ca = shape.renews_certificates && procedure != ScaleUp;
     plan.add_maintenance(procedure);
     plan.shape.renews_certificates = rotates_ca;
-    for _ in 0..plan.rng.below(3) {
+    let transfer_count = plan.rng.below(3);
+    for _ in 0..transfer_count {
         let node = plan.random_node();
         let start_ms = formed_ms + plan.rng.below(3000);
         plan.add(start_ms, start_ms + 500, Fault::HandOver { node });
     }
 }
 
-/// Keeps all commands away while a long session is open, and then restarts all nodes.
+/// Pauses all commands while a long session is open, and then restarts all nodes.
 fn add_idle_period(rng: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>) {
     let mut plan = Plan::new(rng, shape, faults).numbered_from(FIRST_FAULT_ID);
     let idle_start_ms = plan.shape.faults_until;
@@ -132,15 +141,24 @@ fn add_idle_period(rng: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>
     plan.shape.rest =
         Some(WorkloadPause { traffic: Traffic::Log, from: idle_start_ms, until: plan.shape.faults_until });
     plan.shape.has_long_session = true;
+    // A lowered limit on sessions could evict the long one.
     plan.shape.knobs.remove(&Knob::Sessions);
+    let restart_ms = idle_start_ms + IDLE_MS;
     for node in 1..=plan.shape.nodes {
         let downtime_ms = plan.rng.between(50, 900);
-        plan.add(idle_start_ms + IDLE_MS, idle_start_ms + IDLE_MS + downtime_ms, Fault::Restart { node });
+        plan.add(restart_ms, restart_ms + downtime_ms, Fault::Restart { node });
     }
 }
 
 impl Plan<'_> {
-    /// Gives the nodes timeouts that suit their hosts, so that one without a fault is healthy.
+    /// Returns the number of further nodes that can fail without the loss of the quorum.
+    fn spare_node_count(&self) -> usize {
+        let lost_count_max = budget(self.shape, voters_taken(self.faults.iter()));
+        lost_count_max.saturating_sub(damaged_nodes(self.faults.iter()).len())
+    }
+
+    /// Sets the liveness mode. Lengthens the timeouts and shortens the slow writes, so that a node without a fault is
+    /// healthy.
     fn enter_liveness_mode(&mut self, trial: Trial) {
         let shape = &mut *self.shape;
         shape.trial = Some(trial);
@@ -149,15 +167,20 @@ impl Plan<'_> {
             shape.election_max += 300;
             shape.heartbeat += 35;
         }
+        // One in `slow_write_in` writes is slow, and takes up to `slow_write` milliseconds.
         let has_frequent_slow_writes = shape.slow_write_in < 20;
-        shape.slow_write = shape.slow_write.min(if has_frequent_slow_writes { 100 } else { 400 });
+        let slow_write_ms_max = if has_frequent_slow_writes { 100 } else { 400 };
+        shape.slow_write = shape.slow_write.min(slow_write_ms_max);
+        // A lowered limit on sessions would make calls fail.
         shape.knobs.remove(&Knob::Sessions);
     }
 
-    /// Gives a node a lasting fault. It is often the leader when that begins, or is made the leader afterwards.
+    /// Gives a node a lasting fault, and often makes that node the leader.
     fn add_lasting_fault(&mut self, world: WorldKind, node: u64, start_ms: u64) {
+        // Any node except this one: the IDs after `node`, wrapping around.
         let other_node = (node + self.rng.below(self.shape.nodes - 1)) % self.shape.nodes + 1;
-        // Only the pure world has the choices from 8 on: disks that fill, and slow state machines.
+        // A fault with several numbers is more likely. Only the pure world has those from 8 on: a disk that fills (8 to 10),
+        // and a slow state machine (11 to 13).
         let choice_count = if world == WorldKind::Pure { 14 } else { 8 };
         let fault = match self.rng.below(choice_count) {
             0 => Fault::Isolation { node },
@@ -171,7 +194,10 @@ impl Plan<'_> {
             3 => Fault::Pause { node },
             4 => Fault::Restart { node },
             5 => Fault::FullDisk { node },
-            6 | 7 => Fault::SlowSync { node, most: *pick(self.rng, &[300, 1500, 8000]) },
+            6 | 7 => {
+                let sync_ms_max = *pick(self.rng, &[300, 1500, 8000]);
+                Fault::SlowSync { node, most: sync_ms_max }
+            }
             8..11 => {
                 self.ensure_large_records();
                 Fault::DiskFills { node }
@@ -191,12 +217,15 @@ impl Plan<'_> {
         }
     }
 
-    /// Returns the fault that slows a state machine down. In two of three cases, its node restarts and has to replay its whole log.
+    /// Returns the fault that slows a state machine down. In two of three cases, its node restarts and has to replay
+    /// its whole log.
     fn prepare_slow_machine(&mut self, node: u64, start_ms: u64) -> Fault {
+        // The fault affects only a state machine that runs off the node's task.
         self.shape.offloads = true;
         if self.rng.chance(2, 3) {
+            // No run reaches these thresholds, so the log is never compacted.
             self.shape.snapshot_entries = 100_000;
-            self.shape.snapshot_bytes = 0;
+            self.shape.snapshot_bytes = LIBRARY_DEFAULT;
             self.add(start_ms, start_ms + 300, Fault::Restart { node });
         }
         let command_ms = *pick(self.rng, &[30, 200, 700]);
@@ -204,25 +233,32 @@ impl Plan<'_> {
         Fault::SlowMachine { node, command: command_ms, query: query_ms }
     }
 
+    /// Gives a node a gray failure, or [`Ailment`]: it keeps running but is impaired, which the cluster must diagnose.
     fn add_gray_failure(&mut self, node: u64, start_ms: u64) {
-        let single_node_failures = Ailment::ALL.into_iter().filter(|failure| *failure != Ailment::SlowDisks);
-        let failure = *pick(self.rng, &single_node_failures.collect::<Vec<_>>());
+        let single_node_failures: Vec<Ailment> =
+            Ailment::ALL.into_iter().filter(|failure| *failure != Ailment::SlowDisks).collect();
+        let failure = *pick(self.rng, &single_node_failures);
         // Nodes take long to be sure of a diagnosis, so the check is extended to `LONG_CHECK_MS`.
         let check_start_ms = self.shape.faults_until + self.shape.service_bound();
-        self.shape.extend_quorum(check_start_ms + LONG_CHECK_MS - self.shape.quorum_until);
+        let check_end_ms = check_start_ms + LONG_CHECK_MS;
+        self.shape.extend_quorum(check_end_ms - self.shape.quorum_until);
         self.shape.cancel_upgrade();
         if failure == Ailment::ClosedGossipPort {
-            self.shape.gossip_period = 200;
+            self.shape.gossip_period = FAST_GOSSIP_PERIOD_MS;
         }
         self.add(start_ms, self.shape.quorum_until, Fault::Ailment { node, what: failure });
         self.maybe_transfer_leadership_to(node, start_ms);
     }
 
-    /// Slows all disks down after the other faults, for long enough that the nodes diagnose it. No quorum is healthy meanwhile.
+    /// Slows all disks down after the other faults, for long enough that the nodes diagnose it.
+    ///
+    /// No quorum is healthy meanwhile, so this extends the fault phase. Every `Ailment` names a `node`, but this one
+    /// hits all.
     pub(super) fn add_slow_disks(&mut self, node: u64) {
-        self.shape.upgrade_at = 0;
-        self.shape.rest = None;
+        self.shape.upgrade_at = DISABLED;
+        self.shape.cancel_workload_pause();
         let start_ms = self.shape.faults_until + LASTING_FAULT_DELAY_MS;
+        // This is 40 average election timeouts.
         let duration_ms = 20 * (self.shape.election_max + self.shape.election_min);
         self.shape.extend_faults(LASTING_FAULT_DELAY_MS + duration_ms);
         self.add(start_ms, start_ms + duration_ms - 1, Fault::Ailment { node, what: Ailment::SlowDisks });

@@ -1,7 +1,7 @@
 //! Coverage marks: rare branches that a good sweep reaches, counted over all seeds.
 //!
-//! A branch that no seed takes is not tested. The simulator sets each mark from outside the machines, when it sees the
-//! branch happen. A sweep in which a mark stays at zero fails.
+//! A branch that no seed takes is not tested. The simulator counts a mark when it sees the branch in the inputs, outputs or
+//! state of a node. A sweep in which a mark stays at zero fails.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -45,7 +45,7 @@ macro_rules! marks {
 }
 pub(crate) use marks;
 
-// The names are keys in the JSON of saved sweeps, so they never change.
+// The names are keys in the JSON of saved sweeps, so they never change. Each description says what its mark means.
 marks! {
     ElectionWon "an election was won",
     LeaderDeposed "a leader stepped down",
@@ -185,50 +185,50 @@ impl From<Transition> for Mark {
 }
 
 impl Mark {
-    /// Checks that a world can reach the mark.
+    /// Returns whether a world can reach the mark.
     ///
-    /// The turmoil world has no forged messages, because its TLS is real. It does not inspect what its store keeps of a
-    /// batch, which node answers a client, nor the counters of a node that has stopped.
+    /// The pure world, which drives sans-IO nodes, reaches all marks. The turmoil world runs nodes over QUIC with real
+    /// TLS, so it has no forged messages. It does not inspect what its store keeps of a batch, which node answers a
+    /// client, nor the counters of a node that has stopped.
     pub fn is_of(self, world: WorldKind) -> bool {
-        // The listed marks are reachable only in the pure world.
-        world == WorldKind::Pure
-            || !matches!(
-                self,
-                Mark::ForgeryRefused
-                    | Mark::BackedUpOnline
-                    | Mark::RolledBack
-                    | Mark::BatchKept
-                    | Mark::BatchLost
-                    | Mark::Retried
-                    | Mark::SentAgain
-                    | Mark::ReadElsewhere
-                    | Mark::ReadByLease
-                    | Mark::CommandsWaited
-                    | Mark::Forwarded
-                    | Mark::LogTrimmed
-                    | Mark::RecordsUnreadable
-                    | Mark::RecordsRepaired
-                    | Mark::ScrubFoundDamage
-                    | Mark::SegmentReplaced
-                    | Mark::SnapshotRepaired
-                    | Mark::Superseded
-                    | Mark::OnlyDeletions
-                    | Mark::DatabaseFull
-                    | Mark::ReaderDropped
-                    | Mark::DatabaseAdopted
-                    | Mark::InputsBatched
-                    | Mark::LinkQueued
-                    | Mark::VersionRaised
-                    | Mark::SnapshotStruck
-                    | Mark::TransferStruck
-                    | Mark::FetchStruck
-                    | Mark::JoinStruck
-                    | Mark::BackupStruck
-                    | Mark::RepairStruck
-                    | Mark::UpgradeStruck
-                    | Mark::HandOverStruck
-                    | Mark::ServedByQuorum
-            )
+        let needs_pure_world = matches!(
+            self,
+            Mark::ForgeryRefused
+                | Mark::BackedUpOnline
+                | Mark::RolledBack
+                | Mark::BatchKept
+                | Mark::BatchLost
+                | Mark::Retried
+                | Mark::SentAgain
+                | Mark::ReadElsewhere
+                | Mark::ReadByLease
+                | Mark::CommandsWaited
+                | Mark::Forwarded
+                | Mark::LogTrimmed
+                | Mark::RecordsUnreadable
+                | Mark::RecordsRepaired
+                | Mark::ScrubFoundDamage
+                | Mark::SegmentReplaced
+                | Mark::SnapshotRepaired
+                | Mark::Superseded
+                | Mark::OnlyDeletions
+                | Mark::DatabaseFull
+                | Mark::ReaderDropped
+                | Mark::DatabaseAdopted
+                | Mark::InputsBatched
+                | Mark::LinkQueued
+                | Mark::VersionRaised
+                | Mark::SnapshotStruck
+                | Mark::TransferStruck
+                | Mark::FetchStruck
+                | Mark::JoinStruck
+                | Mark::BackupStruck
+                | Mark::RepairStruck
+                | Mark::UpgradeStruck
+                | Mark::HandOverStruck
+                | Mark::ServedByQuorum
+        );
+        world == WorldKind::Pure || !needs_pure_world
     }
 }
 
@@ -292,35 +292,34 @@ impl Coverage {
         }
     }
 
-    /// Sets the marks that an output of a node shows.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "few messages mark a place")]
+    /// Counts the marks that an output of a node shows.
     pub fn observe(&mut self, node: u64, output: &Output) {
         match output {
             Output::Write(batch) => self.observe_batch(node, batch),
-            Output::Send { message: Message::Raft(message), .. } => match &message.body {
-                Body::VoteResponse(response) if !response.granted => reachable!(self, VoteRefused),
-                Body::AppendRejected { .. } => reachable!(self, AppendRejected),
-                _ => {}
-            },
+            Output::Send { message, .. } => self.observe_message(message),
+            Output::Reply { reply, .. } => self.observe_reply(reply),
+            Output::Event(event) => self.observe_event(node, event),
             Output::BuildSnapshot
             | Output::Read { .. }
             | Output::SaveSnapshot(_)
             | Output::Dial(_)
             | Output::HangUp(_)
             | Output::Gossip(_) => {}
-            Output::Send { message: Message::Meet { .. }, .. } => reachable!(self, Introduced),
-            Output::Event(Event::Gossip(swim::Event::Dead(_))) => reachable!(self, HeldDead),
-            Output::Event(Event::Gossip(swim::Event::Rejoined(_))) => reachable!(self, BackByGossip),
-            Output::Event(Event::StateFetched { .. }) => reachable!(self, StateFetched),
-            Output::Event(Event::ReaderDropped { .. }) => self.hit(Mark::ReaderDropped),
-            Output::Event(Event::DatabaseAdopted { .. }) => self.hit(Mark::DatabaseAdopted),
-            Output::Event(Event::Resigning { .. }) => self.hit(Mark::Resigned),
-            Output::Event(Event::FetchingState(StateGap::Incomplete)) => reachable!(self, CopyResumed),
-            // Messages about a state on disk travel as snapshot parts at index 0. Their `length` field holds their code.
-            Output::Send {
-                message: Message::Transfer(SnapshotMessage::Part { parcel: snapshot_info, .. }),
-                ..
-            } => {
+        }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "few messages mark a place")]
+    fn observe_message(&mut self, message: &Message) {
+        match message {
+            Message::Raft(raft_message) => match &raft_message.body {
+                Body::VoteResponse(response) if !response.granted => reachable!(self, VoteRefused),
+                Body::AppendRejected { .. } => reachable!(self, AppendRejected),
+                _ => {}
+            },
+            // The sender announces its gossip address.
+            Message::Meet { .. } => reachable!(self, Introduced),
+            Message::Transfer(SnapshotMessage::Part { parcel: snapshot_info, .. }) => {
+                // Messages about a state on disk travel as snapshot parts at index 0. Their `length` field holds their code.
                 let is_about_database = snapshot_info.at.index.value() == 0;
                 if !is_about_database {
                     reachable!(self, SnapshotSent);
@@ -328,30 +327,26 @@ impl Coverage {
                     reachable!(self, SnapshotAsked);
                 }
             }
-            Output::Send { message: Message::Dismissed { .. }, .. } => reachable!(self, ToldToGo),
-            Output::Send { message: Message::Forward { .. }, .. } => reachable!(self, Forwarded),
-            Output::Send { message: Message::Forwards { .. }, .. } => reachable!(self, ForwardedTogether),
-            Output::Send { message: Message::ReadIndex(call), .. }
-                if call.number & READINESS_PROBE_BIT == 0 =>
-            {
-                reachable!(self, ReadElsewhere)
+            // The recipient was removed from the cluster.
+            Message::Dismissed { .. } => reachable!(self, ToldToGo),
+            Message::Forward { .. } => reachable!(self, Forwarded),
+            // A batch of forwarded proposals needs feature level 2.
+            Message::Forwards { .. } => reachable!(self, ForwardedTogether),
+            Message::ReadIndex(call) => {
+                let is_readiness_probe = call.number & READINESS_PROBE_BIT != 0;
+                if !is_readiness_probe {
+                    reachable!(self, ReadElsewhere);
+                }
             }
-            Output::Send {
-                message:
-                    Message::Formation(_)
-                    | Message::Records(_)
-                    | Message::Forwarded { .. }
-                    | Message::ReadIndex(_)
-                    | Message::ReadIndexAt { .. }
-                    | Message::Announce { .. }
-                    | Message::Notice { .. }
-                    | Message::Beat(_)
-                    | Message::Alterations(_)
-                    | Message::Transfer(SnapshotMessage::Received { .. }),
-                ..
-            } => {}
-            Output::Reply { reply, .. } => self.observe_reply(reply),
-            Output::Event(event) => self.observe_event(node, event),
+            Message::Formation(_)
+            | Message::Records(_)
+            | Message::Forwarded { .. }
+            | Message::ReadIndexAt { .. }
+            | Message::Announce { .. }
+            | Message::Notice { .. }
+            | Message::Beat(_)
+            | Message::Alterations(_)
+            | Message::Transfer(SnapshotMessage::Received { .. }) => {}
         }
     }
 
@@ -366,11 +361,10 @@ impl Coverage {
         if batch.entries.len() > 1 {
             reachable!(self, EntriesGrouped);
         }
-        // Trimming the internal log of a partition's tombstones does not count.
-        let trims_records = batch
-            .logs
-            .iter()
-            .any(|change| matches!(change.what, What::Trim(_)) && change.partition.tombstones_of().is_none());
+        let trims_records = batch.logs.iter().any(|change| {
+            let is_internal_tombstone_log = change.partition.tombstones_of().is_some();
+            matches!(change.what, What::Trim(_)) && !is_internal_tombstone_log
+        });
         if trims_records {
             reachable!(self, LogTrimmed);
         }
@@ -386,17 +380,21 @@ impl Coverage {
 
     /// Counts the rare kinds of partition requests.
     pub(crate) fn observe_request(&mut self, request: &Request) {
-        for (_, _, question) in questions(request) {
-            if matches!(question, Question::After(..)) {
+        for (_tag, _partition, question) in questions(request) {
+            let is_conditional_append = matches!(question, Question::After(..));
+            let is_bounded_read = matches!(question, Question::Range(..));
+            if is_conditional_append {
                 reachable!(self, BatchPipelined);
-            } else if matches!(question, Question::Range(..)) {
+            } else if is_bounded_read {
                 reachable!(self, ReadAhead);
             }
         }
     }
 
     fn observe_reply(&mut self, reply: &Reply) {
-        for answer in answers(reply).into_iter().filter_map(|(_, answer)| answer) {
+        // A reply may answer several partition requests. Those that failed have no answer.
+        for (_tag, answer) in answers(reply) {
+            let Some(answer) = answer else { continue };
             match answer {
                 Answer::Produced { .. } => reachable!(self, RecordsWritten),
                 Answer::Consumed { batches, .. } if !batches.is_empty() => reachable!(self, RecordsRead),
@@ -433,15 +431,16 @@ impl Coverage {
         if membership.is_joint() {
             reachable!(self, Joint);
         }
-        if membership.suspended().keys().any(|node| !previous_membership.suspended().contains_key(node)) {
+        let previously_suspended = previous_membership.suspended();
+        if membership.suspended().keys().any(|member| !previously_suspended.contains_key(member)) {
             reachable!(self, Suspended);
         }
-        if previous_membership.learners().iter().any(|node| membership.voters().contains(node)) {
+        if previous_membership.learners().iter().any(|learner| membership.voters().contains(learner)) {
             reachable!(self, Promoted);
         }
     }
 
-    /// Sets the marks that the metadata of a node shows. Call it after each change of the metadata.
+    /// Counts the marks that the metadata of a node shows. Call it after each change of the metadata.
     #[expect(clippy::wildcard_enum_match_arm, reason = "few reasons mark a place")]
     pub fn observe_metadata(&mut self, metadata: &Metadata) {
         for (_, node_record) in metadata.nodes() {
@@ -454,13 +453,17 @@ impl Coverage {
             }
         }
         for partition in metadata.topics().flat_map(|(_, topic)| &topic.partitions) {
-            // `why` is the reason for the last change of the partition's leader.
-            match partition.why {
-                _ if partition.leader.is_none() => reachable!(self, Leaderless),
-                Why::Fenced(_) => reachable!(self, LedByAnother),
-                Why::Elected => reachable!(self, LeaderReturned),
-                _ => {}
+            if partition.leader.is_none() {
+                reachable!(self, Leaderless);
+            } else {
+                // `why` is the reason for the last change of the partition's leader.
+                match partition.why {
+                    Why::Fenced(_) => reachable!(self, LedByAnother),
+                    Why::Elected => reachable!(self, LeaderReturned),
+                    _ => {}
+                }
             }
+            // These are the eligible leader replicas of KIP-966, which are outside the ISR.
             if !partition.eligible.is_empty() {
                 reachable!(self, EligibleKept);
             }
@@ -468,6 +471,7 @@ impl Coverage {
                 reachable!(self, Moving);
             }
         }
+        // A plan is a set of reassignments, such as a rebalance.
         match metadata.plan() {
             Some(plan) if plan.is_cancelled => reachable!(self, PlanTakenBack),
             Some(_) => reachable!(self, PlanBegun),
@@ -483,11 +487,19 @@ impl Coverage {
             Event::StateUnreadable { .. } => reachable!(self, StateUnreadable),
             Event::RecordsUnreadable { .. } => reachable!(self, RecordsUnreadable),
             Event::RecordsRepaired { .. } => reachable!(self, RecordsRepaired),
+            Event::Gossip(swim::Event::Dead(_)) => reachable!(self, HeldDead),
+            Event::Gossip(swim::Event::Rejoined(_)) => reachable!(self, BackByGossip),
+            Event::StateFetched { .. } => reachable!(self, StateFetched),
+            Event::FetchingState(StateGap::Incomplete) => reachable!(self, CopyResumed),
+            Event::ReaderDropped { .. } => reachable!(self, ReaderDropped),
+            Event::DatabaseAdopted { .. } => reachable!(self, DatabaseAdopted),
+            Event::Resigning { .. } => reachable!(self, Resigned),
             Event::TakenIn => reachable!(self, TakenIn),
             Event::ManySeemGone => reachable!(self, ManySeemedGone),
             Event::Halted { reason: Halt::Removed } => reachable!(self, PutOut),
             Event::Halted { reason: Halt::Outdated(_) } => reachable!(self, Outdated),
             Event::Membership(membership) => self.observe_membership(node, membership),
+            // The node's role, term or known leader has changed.
             Event::Standing(soft_state) if soft_state.role == Role::Leader => {
                 self.leaders.insert(node);
                 reachable!(self, ElectionWon);

@@ -1,7 +1,7 @@
-//! Features, and the pairs of them that have met in one run.
+//! Pairwise coverage: which pairs of the library's features were exercised in the same run.
 //!
-//! Most bugs are where two features meet. A feature counts as present in a run only if the run shows it at work, and a sweep
-//! fails if two features are never present together.
+//! Most bugs are in the interaction of two features. A run has exercised a feature if it has reached that feature's coverage
+//! [`Mark`]. A sweep over many seeds fails if no run exercises some pair.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use crate::kit::faults::FaultKind;
 /// A feature of the library.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub enum Feature {
-    /// Locks and the other recipes.
+    /// Sessions with a lease, on which locks and the other coordination recipes are built.
     Leases,
     /// Watches.
     Watches,
@@ -28,7 +28,7 @@ pub enum Feature {
     Retention,
     /// SWIM.
     Gossip,
-    /// Reads under a leader lease.
+    /// Reads that a Raft leader confirms by its read lease.
     LeaseReads,
     /// A snapshot transfer.
     Snapshots,
@@ -47,7 +47,7 @@ pub enum Feature {
 }
 
 impl Feature {
-    /// All features, each with the mark that shows it at work.
+    /// All features, each with the coverage mark that a run reaches when it exercises the feature.
     const MARKS: [(Feature, Mark); 15] = [
         (Feature::Leases, Mark::LeaseRenewed),
         (Feature::Watches, Mark::ChangeWatched),
@@ -67,40 +67,52 @@ impl Feature {
     ];
 }
 
-/// The pairs of features that have met, each in ascending order.
+/// The pairs of features that some run has exercised together.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct FeaturePairs(BTreeSet<(Feature, Feature)>);
-
-fn ascending_pairs(features: &[Feature]) -> impl Iterator<Item = (Feature, Feature)> {
-    features.iter().flat_map(|first| {
-        features.iter().filter(move |second| first < *second).map(|second| (*first, *second))
-    })
+#[serde(transparent)]
+pub struct FeaturePairs {
+    /// In each pair, the first feature sorts before the second.
+    covered: BTreeSet<(Feature, Feature)>,
 }
 
 impl FeaturePairs {
     /// Adds the pairs of a run.
     pub fn add(&mut self, report: &Report) {
-        let has_removal = report.effects.of(FaultKind::Removal) + report.effects.of(FaultKind::ScaleDown) > 0;
-        let is_present = |(feature, mark): &(Feature, Mark)| {
-            let is_shown_by_removal = *feature == Feature::MembershipChange && has_removal;
-            report.marks.of(*mark) > 0 || is_shown_by_removal
-        };
-        let present_features: Vec<Feature> =
-            Feature::MARKS.into_iter().filter(is_present).map(|(feature, _)| feature).collect();
-        self.0.extend(ascending_pairs(&present_features));
+        // The removal of a single member has no mark. It shows as a fault that has had an effect.
+        let removal_count = report.effects.of(FaultKind::Removal) + report.effects.of(FaultKind::ScaleDown);
+        let mut exercised_features = Vec::new();
+        for (feature, mark) in Feature::MARKS {
+            let has_reached_mark = report.marks.of(mark) > 0;
+            if has_reached_mark || (feature == Feature::MembershipChange && removal_count > 0) {
+                exercised_features.push(feature);
+            }
+        }
+        self.covered.extend(ascending_pairs(&exercised_features));
     }
 
     /// Adds the pairs of other runs.
     pub fn merge(&mut self, other: FeaturePairs) {
-        self.0.extend(other.0);
+        self.covered.extend(other.covered);
     }
 
-    /// Returns the pairs that have never met.
+    /// Returns the pairs that no run has exercised.
     pub fn missing(&self) -> Vec<(Feature, Feature)> {
-        ascending_pairs(&Feature::MARKS.map(|(feature, _)| feature))
-            .filter(|pair| !self.0.contains(pair))
-            .collect()
+        let all_features = Feature::MARKS.map(|(feature, _mark)| feature);
+        ascending_pairs(&all_features).into_iter().filter(|pair| !self.covered.contains(pair)).collect()
     }
+}
+
+/// Returns each pair of two different features once, with the smaller one first.
+fn ascending_pairs(features: &[Feature]) -> Vec<(Feature, Feature)> {
+    let mut pairs = Vec::new();
+    for &first in features {
+        for &second in features {
+            if first < second {
+                pairs.push((first, second));
+            }
+        }
+    }
+    pairs
 }
 
 #[cfg(test)]
@@ -109,16 +121,16 @@ mod tests {
 
     #[test]
     fn features_meet_only_within_one_run() {
-        let mut meetings = FeaturePairs::default();
-        let all = meetings.missing().len();
+        let mut pairs = FeaturePairs::default();
+        let pair_count = pairs.missing().len();
         for marks in [[Mark::LeaseRenewed, Mark::Joined], [Mark::Joined, Mark::Moving]] {
             let mut report = Report::default();
             for mark in marks {
                 report.marks.hit(mark);
             }
-            meetings.add(&report);
+            pairs.add(&report);
         }
-        assert_eq!(meetings.missing().len(), all - 2);
-        assert!(meetings.missing().contains(&(Feature::Leases, Feature::Reassignments)));
+        assert_eq!(pairs.missing().len(), pair_count - 2);
+        assert!(pairs.missing().contains(&(Feature::Leases, Feature::Reassignments)));
     }
 }

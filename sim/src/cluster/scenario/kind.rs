@@ -15,7 +15,8 @@
 //! | redb | a short run on redb | 28 | 70 |
 //! | large | 20 to 30 nodes, 1,500 to 3,000 partitions, or 100,000 to 300,000 log entries | 1 | 0 |
 //!
-//! Independently of its kind, a run has a [`Scale`]. In the pure world, seeds below 4 are always long.
+//! The *pure world* drives sans-IO nodes, and the *turmoil world* runs them over QUIC. In the pure world, seeds below 4 are
+//! always long. Besides its kind, a run has a [`Scale`].
 
 use rivven_cluster::rng::Stream;
 
@@ -34,11 +35,11 @@ pub enum Kind {
     Long,
     /// An operation on the whole cluster, among other faults.
     Operation,
-    /// A short run on redb.
+    /// A short run whose log is stored in redb.
     Redb,
-    /// A cluster that is large in one respect.
+    /// A cluster with many nodes, many partitions or a long log.
     Large,
-    /// A short run with one procedure of the operations manual, or with trouble that takes long to end.
+    /// A short run with one procedure of the operations manual, or with a fault that only a repair or an operator ends.
     Maintenance,
     /// A short run with all features and several cluster operations.
     Everything,
@@ -50,8 +51,9 @@ pub enum Kind {
 pub enum Scale {
     /// Mostly three or four nodes, one workload beside a few clients, and a light load after the faults.
     Small,
-    /// A small run with what users run: the default timings and limits, a state machine with only the required methods,
-    /// and often a node at a distant site under a steady load. Only short runs and trials have it.
+    /// A small run that resembles production: the default timings and limits, a state machine with only the required
+    /// methods, and often a node at a distant site under a steady load. Only short, lasting and graceful runs have this
+    /// scale.
     Ordinary,
     /// Up to eight nodes, and any mix of workloads at full load. It costs five times as much, and gets 4 % of the seeds.
     Full,
@@ -59,14 +61,31 @@ pub enum Scale {
 
 impl Scale {
     pub(super) fn draw(kind: Kind, rng: &mut Stream) -> Scale {
+        let full_percent = 4;
+        let ordinary_percent = match kind {
+            Kind::Short => 8,
+            Kind::Lasting => 10,
+            Kind::Graceful => 30,
+            Kind::Long
+            | Kind::Operation
+            | Kind::Redb
+            | Kind::Large
+            | Kind::Maintenance
+            | Kind::Everything => 0,
+        };
         let percentile = rng.below(100);
-        match (kind, percentile) {
-            (Kind::Large, _) | (_, 0..4) => Scale::Full,
-            (Kind::Short, 4..12) | (Kind::Lasting, 4..14) | (Kind::Graceful, 4..34) => Scale::Ordinary,
-            (_, _) => Scale::Small,
+        if kind == Kind::Large || percentile < full_percent {
+            Scale::Full
+        } else if percentile < full_percent + ordinary_percent {
+            Scale::Ordinary
+        } else {
+            Scale::Small
         }
     }
 }
+
+/// Sum of the weights of each world.
+const TOTAL_WEIGHT: u64 = 1000;
 
 /// Number of runs of each kind in a thousand seeds of the pure world.
 const PURE_WEIGHTS: [(Kind, u64); 9] = [
@@ -80,7 +99,7 @@ const PURE_WEIGHTS: [(Kind, u64); 9] = [
     (Kind::Maintenance, 100),
     (Kind::Everything, 6),
 ];
-/// The same for the turmoil world, which has no large clusters.
+/// Number of runs of each kind in a thousand seeds of the turmoil world, which has no large clusters.
 const TURMOIL_WEIGHTS: [(Kind, u64); 8] = [
     (Kind::Short, 330),
     (Kind::Lasting, 100),
@@ -95,30 +114,37 @@ const TURMOIL_WEIGHTS: [(Kind, u64); 8] = [
 /// In the pure world, seeds below this one are long runs, so that an example that runs the first seeds does real work.
 pub const FIRST_SHORT_SEED: u64 = 4;
 
-/// Number of variants of each kind of run.
+/// Number of variants of each kind of run. The variant selects among the cases of a kind, such as its operations.
 pub const VARIANT_COUNT: u64 = 1000;
+const FIRST_VARIANT: u64 = 0;
+
+/// The fractional part of the golden ratio, as a fixed-point number with 64 bits.
+const GOLDEN_RATIO_FRACTION: u64 = 0x9E37_79B9_7F4A_7C15;
 
 impl Kind {
-    /// Returns the kind of a seed, and a number below [`VARIANT_COUNT`] that is spread evenly over the runs of this kind.
+    /// Returns the kind of a seed and its variant, a number below [`VARIANT_COUNT`]. All variants are equally frequent.
     #[must_use]
     pub fn of(seed: u64, world: WorldKind) -> (Kind, u64) {
         if world == WorldKind::Pure && seed < FIRST_SHORT_SEED {
-            return (Kind::Long, 0);
+            return (Kind::Long, FIRST_VARIANT);
         }
-        // The multiples of the golden ratio, without their whole parts, are spread evenly. So each kind is spread evenly
-        // over any range of seeds, and over the shards of a sweep.
-        const GOLDEN_RATIO_FRACTION: u64 = 0x9E37_79B9_7F4A_7C15;
-        // The fraction has 32 bits, and is scaled to a position below `1000 * VARIANT_COUNT`.
+        // Fibonacci hashing spreads each kind evenly over any range of seeds, and over the shards of a sweep. The upper
+        // 32 bits of the hash are a fixed-point fraction, which is scaled to a position below `position_count`.
+        let position_count = TOTAL_WEIGHT * VARIANT_COUNT;
         let fraction = seed.wrapping_mul(GOLDEN_RATIO_FRACTION) >> 32;
-        let mut position = (fraction * 1000 * VARIANT_COUNT) >> 32;
+        let mut position = (fraction * position_count) >> 32;
         let weights: &[(Kind, u64)] = if world == WorldKind::Pure { &PURE_WEIGHTS } else { &TURMOIL_WEIGHTS };
+        // The kinds occupy consecutive ranges of positions, in which each variant has `weight` positions.
         for (kind, weight) in weights {
-            if position < weight * VARIANT_COUNT {
-                return (*kind, position / weight);
+            let range_length = weight * VARIANT_COUNT;
+            if position < range_length {
+                let variant = position / weight;
+                return (*kind, variant);
             }
-            position -= weight * VARIANT_COUNT;
+            position -= range_length;
         }
-        (Kind::Short, 0)
+        // Not reached, because the weights add up to `TOTAL_WEIGHT`.
+        (Kind::Short, FIRST_VARIANT)
     }
 
     /// Returns `true` if the faults of this kind of run end after a few seconds.

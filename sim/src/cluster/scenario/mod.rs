@@ -2,6 +2,9 @@
 //!
 //! [`Scenario::draw`] generates a scenario from a seed, and shrinking removes faults from it. The scenario keeps its
 //! seed, which still determines what the clients do and the details of each fault.
+//!
+//! The *pure world* drives sans-IO nodes, and the *turmoil world* runs them over QUIC. Scenario files and their errors
+//! call an initial member a *founder*, and a joining node a *newcomer*.
 
 pub mod conditions;
 mod draw;
@@ -26,7 +29,7 @@ use crate::kit::faults::{Fault, FaultKind, Window};
 /// The version of the scenario file format. Other versions are rejected.
 pub const SCENARIO_FORMAT: u64 = 1;
 
-/// Longest time in a scenario, in milliseconds.
+/// Longest time in a scenario, in milliseconds: one hour.
 const TIME_MAX_MS: u64 = shape::NEVER;
 /// Largest ID of a fault.
 const FAULT_ID_MAX: u64 = 3_600_000;
@@ -74,8 +77,9 @@ impl Scenario {
         Scenario::draw_sized(seed, world, None, excluded_kinds)
     }
 
-    /// Like [`Scenario::draw_without`], with a given number of nodes. If the seed's [`Kind`] needs another number,
-    /// the scenario is a short run instead.
+    /// Like [`Scenario::draw_without`], with a given number of nodes unless that is `None`.
+    ///
+    /// If the seed's [`Kind`] needs another number, the scenario is a short run instead.
     ///
     /// # Panics
     ///
@@ -114,75 +118,68 @@ impl Scenario {
         node_count: Option<u64>,
         excluded_kinds: &BTreeSet<FaultKind>,
     ) -> Scenario {
-        let root_seed = Seed::new(seed).child("scenario", 0);
-        let scale = Scale::draw(kind, &mut root_seed.stream("scale", 0));
-        let mut shape = Shape::draw(&mut root_seed.stream("shape", 0), scale, node_count);
+        let root_seed = scenario_seed(seed);
+        // Each name has only one stream, whose index is 0.
+        let stream = |name: &str| root_seed.stream(name, 0);
+        let scale = Scale::draw(kind, &mut stream("scale"));
+        let mut shape = Shape::draw(&mut stream("shape"), scale, node_count);
         shape.adapt_to(kind, variant, scale);
         // Only the turmoil world has DNS lookups.
         if world == WorldKind::Turmoil {
-            shape.draw_dns_and_certificates(&mut root_seed.stream("hosts", 0));
+            shape.draw_dns_and_certificates(&mut stream("hosts"));
         }
         if kind == Kind::Large {
-            shape.enlarge(variant, &mut root_seed.stream("size", 0));
+            shape.enlarge(variant, &mut stream("size"));
         } else if shape.is_large() {
+            // The caller has asked for many nodes.
             shape.configure_large_cluster(shape.nodes);
         } else if kind == Kind::Everything {
-            shape.enable_everything(&mut root_seed.stream("everything", 0));
+            shape.enable_everything(&mut stream("everything"));
         }
-        shape.draw_conditions(&mut root_seed.stream("conditions", 0));
+        shape.draw_conditions(&mut stream("conditions"));
         if scale == Scale::Ordinary {
-            shape.use_defaults(&mut root_seed.stream("defaults", 0));
+            shape.use_defaults(&mut stream("defaults"));
         } else {
-            shape.lower_limits(&mut root_seed.stream("limits", 0));
+            shape.lower_limits(&mut stream("limits"));
         }
-        let mut faults = faults::draw_plan(root_seed.stream("fault plan", 0), world, &shape, excluded_kinds);
-        let rng = &mut root_seed.stream("operation", 0);
+        let mut plan = faults::draw_plan(stream("fault plan"), world, &shape, excluded_kinds);
+        let rng = &mut stream("operation");
         match kind {
-            Kind::Operation => faults::add_operation(variant, rng, world, &mut shape, &mut faults),
-            Kind::Maintenance => faults::add_maintenance(variant, rng, world, &mut shape, &mut faults),
-            Kind::Everything => faults::add_combined_operations(rng, world, &mut shape, &mut faults),
+            Kind::Operation => faults::add_operation(variant, rng, world, &mut shape, &mut plan),
+            Kind::Maintenance => faults::add_maintenance(variant, rng, world, &mut shape, &mut plan),
+            Kind::Everything => faults::add_combined_operations(rng, world, &mut shape, &mut plan),
             Kind::Short | Kind::Lasting | Kind::Graceful | Kind::Long | Kind::Redb | Kind::Large => {}
         }
-        shape.draw_features(&mut root_seed.stream("features", 0), kind, world);
-        faults::add_state_machine_faults(
-            kind,
-            &mut root_seed.stream("state machine", 0),
-            world,
-            &mut shape,
-            &mut faults,
-        );
-        faults::add_database(kind, &mut root_seed.stream("database", 0), world, &mut shape, &mut faults);
-        faults::add_space_limits_and_fetches(
-            kind,
-            &mut root_seed.stream("scarcity", 0),
-            world,
-            &mut shape,
-            &mut faults,
-        );
-        faults::finish_plan(kind, root_seed, world, &mut shape, &mut faults);
+        shape.draw_features(&mut stream("features"), kind, world);
+        faults::add_state_machine_faults(kind, &mut stream("state machine"), world, &mut shape, &mut plan);
+        faults::add_database(kind, &mut stream("database"), world, &mut shape, &mut plan);
+        faults::add_space_limits_and_fetches(kind, &mut stream("scarcity"), world, &mut shape, &mut plan);
+        faults::finish_plan(kind, root_seed, world, &mut shape, &mut plan);
+        // An *embedder* is an application that embeds a node, uses that node's client, and shuts it down under load.
         shape.has_embedder = match shape.trial {
             Some(Trial::Graceful) => true,
-            // The client of a faulty node need not be served.
+            // Its node may have a lasting fault, and then need not serve its own client.
             Some(Trial::Lasting) => false,
-            None => !shape.is_large() && root_seed.stream("embedder", 0).chance(1, 8),
+            None => !shape.is_large() && stream("embedder").chance(1, 8),
         };
         if shape.lease_reads {
-            limit_clock_faults(&mut faults);
+            limit_clock_faults(&mut plan);
         }
-        Scenario { format: SCENARIO_FORMAT, seed, world, shape, faults }
+        Scenario { format: SCENARIO_FORMAT, seed, world, shape, faults: plan }
     }
 
-    /// Creates a scenario for the pure world from the input of a fuzzer.
+    /// Creates a scenario for the pure world from `tape`, the input of a fuzzer.
     ///
-    /// The first two bytes are the seed, the next sixteen determine the shape, and the rest determine the faults. The run
-    /// takes a few simulated seconds and ends with its faults, so [`Rule::Liveness`](crate::cluster::checkers::Rule::Liveness) must
-    /// be ignored.
+    /// The first two bytes are the seed, the next sixteen determine the shape, and the rest determine the faults. The
+    /// run takes a few simulated seconds and ends with its faults, so
+    /// [`Rule::Liveness`](crate::cluster::checkers::Rule::Liveness) must be ignored.
     pub fn of_tape(tape: &[u8]) -> Scenario {
         let (seed_bytes, remaining_bytes) = tape.split_at(tape.len().min(2));
         let (shape_bytes, fault_bytes) = remaining_bytes.split_at(remaining_bytes.len().min(16));
-        let seed = seed_bytes.iter().fold(0, |seed, byte| seed << 8 | u64::from(*byte));
-        let root_seed = Seed::new(seed).child("scenario", 0);
-        // A stream `behind` some bytes takes its first draws from them.
+        // The seed is big-endian, and may have fewer than two bytes.
+        let seed = seed_bytes.iter().fold(0, |value, byte| (value << 8) | u64::from(*byte));
+        let root_seed = scenario_seed(seed);
+        // A stream `behind` some bytes takes its first draws from them, and is random after that.
         let mut shape = Shape::draw_for_fuzzer(&mut root_seed.stream("shape", 0).behind(shape_bytes));
         shape.lower_limits(&mut root_seed.stream("limits", 0));
         let faults =
@@ -241,6 +238,7 @@ impl Scenario {
                 shape.newcomers, shape.nodes
             ));
         }
+        // Successors are the nodes that join the survivor of a forced recovery. A survivor of 0 means that there is none.
         let lacks_survivor = shape.successors > 0 && shape.survivor == 0;
         if shape.successors > shape.newcomers || lacks_survivor {
             return invalid("successors are newcomers, and join a node that is there".to_owned());
@@ -269,12 +267,12 @@ impl Scenario {
 
     fn check_upper_limits(&self) -> Result<(), ScenarioError> {
         let shape = &self.shape;
-        let (_, think_max) = shape.think;
+        let (_, think_time_max) = shape.think;
         let times_ms = [
             shape.replace_after,
             shape.election_max,
             shape.patience,
-            think_max,
+            think_time_max,
             shape.slow_write,
             shape.distance,
             shape.ends,
@@ -284,12 +282,12 @@ impl Scenario {
         }
         let delays = [shape.message_micros, shape.write_micros];
         let has_excessive_delay = delays.into_iter().any(|(_, max_micros)| max_micros > TIME_MAX_MS * 1000);
-        if has_excessive_delay || shape.clients.max(shape.pace) > 1000 {
+        if has_excessive_delay || shape.clients > 1000 || shape.pace > 1000 {
             return invalid(
                 "more than 1000 clients, a pace above 1000, or a delay longer than an hour".to_owned(),
             );
         }
-        if shape.coordinators.max(shape.explorers) > 1000 {
+        if shape.coordinators > 1000 || shape.explorers > 1000 {
             return invalid(
                 "more than 1000 clients that take locks, watch keys or explore the API".to_owned(),
             );
@@ -327,17 +325,17 @@ impl Scenario {
             if shape.trial == Some(Trial::Graceful) && !kind.is_graceful() {
                 return invalid(format!("fault {}: a graceful trial has no {kind}", window.id));
             }
-            if self.shape.lease_reads && !is_safe_for_read_leases(&window.fault) {
+            if shape.lease_reads && !is_safe_for_read_leases(&window.fault) {
                 return invalid(format!("fault {}: leases for reads need a steadier clock", window.id));
             }
-            let removed_count = if let Fault::JointRemoval { nodes } = &window.fault {
+            let removed_member_count = if let Fault::JointRemoval { nodes } = &window.fault {
                 nodes.len()
             } else if kind == FaultKind::ScaleDown {
                 1
             } else {
                 0
             };
-            if to_u64(removed_count) >= shape.initial_members() {
+            if to_u64(removed_member_count) >= shape.initial_members() {
                 return invalid(format!("fault {} removes all founders", window.id));
             }
             let is_duplicate = !seen_ids.insert(window.id);
@@ -349,11 +347,16 @@ impl Scenario {
     }
 }
 
+/// Returns the seed from which a scenario is drawn. The run itself uses [`Scenario::root`].
+fn scenario_seed(seed: u64) -> Seed {
+    Seed::new(seed).child("scenario", 0)
+}
+
 /// Limits clock faults to what read leases tolerate.
 fn limit_clock_faults(faults: &mut Vec<Window>) {
     for window in faults.iter_mut() {
         if let Fault::ClockDrift { ppm, .. } = &mut window.fault {
-            // The plan draws drifts of up to ten times the maximum.
+            // The plan draws drifts of up to ten times `LEASE_DRIFT_PPM_MAX`.
             *ppm /= 10;
         }
     }

@@ -290,6 +290,12 @@ pub const SLOW_LOOKUP_MS: u64 = 2500;
 /// A time that no run reaches, in milliseconds: one hour. It is the longest time in a scenario.
 pub const NEVER: u64 = 3_600_000;
 
+/// The value of a time or an interval in a [`Shape`] that switches its feature off.
+pub(crate) const DISABLED: u64 = 0;
+
+/// The value of a size in a [`Shape`] that selects the library's default.
+pub(crate) const LIBRARY_DEFAULT: u64 = 0;
+
 /// The node that may be at a distant site.
 const DISTANT_NODE: u64 = 3;
 
@@ -565,6 +571,11 @@ impl Shape {
     pub(crate) fn cancel_upgrade(&mut self) {
         self.upgrade_at = 0;
         self.downgrade_at = 0;
+    }
+
+    /// Lets all parts of the workload run throughout.
+    pub(crate) fn cancel_workload_pause(&mut self) {
+        self.rest = None;
     }
 
     /// Returns `true` if any clients use transactions, leases or watches.

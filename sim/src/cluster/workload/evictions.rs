@@ -51,7 +51,7 @@ pub(super) async fn evict(actor: Actor) {
     let operator = actor.open_client(Caller::Operator);
     let rounds = async {
         actor.wait_until(actor.shape().faults_until).await;
-        for round_number in 0_u64.. {
+        for round_number in 0..u64::MAX {
             sleep(actor.random_millis(100, 1000)).await;
             let methods = [EvictionMethod::Revoke, EvictionMethod::Withdraw, EvictionMethod::EndSession];
             let method = actor.pick(methods).expect("the list is not empty");

@@ -273,22 +273,26 @@ impl Records {
             },
             ClientResponse::Read { from, batches, .. } => {
                 check_contiguous(id, *from, batches)?;
-                let is_committed = |batch: &&Batch| {
-                    let Some(committed_batch) = committed.batches.get(&batch.first) else { return false };
-                    let read_meta = BatchMeta { epoch: batch.epoch, count: batch.count, stamp: batch.stamp };
-                    let written_records = self.written_records.get(&(id, batch.first, batch.epoch));
-                    committed_batch.meta == read_meta && written_records == Some(&batch.records)
-                };
-                match batches.iter().find(|batch| !is_committed(batch)) {
-                    None => Ok(()),
-                    Some(batch) => violation(format!(
-                        "a consumer has read a batch at {} of {id}, where {:?} is committed",
-                        batch.first,
-                        committed.batches.get(&batch.first)
-                    )),
-                }
+                self.check_batches_committed(id, batches)
             }
         }
+    }
+
+    /// Checks that the batches that a consumer has read are the committed ones.
+    fn check_batches_committed(&self, id: PartitionId, batches: &[Batch]) -> Verdict {
+        for batch in batches {
+            let committed_batch = self.committed.get(&id).and_then(|log| log.batches.get(&batch.first));
+            let read_meta = BatchMeta { epoch: batch.epoch, count: batch.count, stamp: batch.stamp };
+            let has_committed_meta = committed_batch.is_some_and(|committed| committed.meta == read_meta);
+            let written_records = self.written_records.get(&(id, batch.first, batch.epoch));
+            if !has_committed_meta || written_records != Some(&batch.records) {
+                return violation(format!(
+                    "a consumer has read a batch at {} of {id}, where {committed_batch:?} is committed",
+                    batch.first
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the value of the committed record at an offset.

@@ -18,7 +18,6 @@ impl Records {
     }
 
     /// Tracks the log start of a replica that leads, or led at its last check. A leader reports a new start before it writes it.
-
     pub(super) fn track_log_start(&mut self, node: u64, id: PartitionId, replica: &Replica) {
         let previous_epoch = self.leader_epochs.get(&(node, id)).copied();
         let Some(leader_epoch) = replica.leads().or(previous_epoch) else { return };

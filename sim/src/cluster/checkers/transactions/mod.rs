@@ -23,42 +23,48 @@ use crate::cluster::app::formats::is_account_key;
 #[derive(Default)]
 pub struct Transactions {
     model: Model,
-    /// Indexes of the transactions on accounts, by the unique value that each one writes.
+    /// Log indexes at which each transaction of the workload on bank accounts was executed. A transaction is identified by
+    /// the unique value of its first put.
     account_transaction_indexes: SortedMap<Bytes, Vec<LogIndex>>,
-    /// The model's answer to each transaction.
+    /// The model's answer to each transaction, by log index.
     model_answers: SortedMap<LogIndex, Result<Transacted, Refusal>>,
-    /// Answers of the first state machine that executed each transaction. The others have the same ones.
+    /// The encoded answer of the first state machine that executed each transaction. Another rule checks that all agree.
     machine_answers: SortedMap<LogIndex, Bytes>,
     /// Answers that clients have received.
     client_answers: Vec<Transacted>,
 }
 
-/// Checks that a page is the beginning of these entries, and names the next key unless it has all of them.
+/// Returns whether a page is a prefix of `entries`, and its `next` key is the first key that it lacks.
 pub(crate) fn is_first_page_of(page: &Page, entries: &[(Bytes, Entry)]) -> bool {
-    entries.starts_with(&page.entries)
-        && entries.get(page.entries.len()).map(|(key, _)| key) == page.next.as_ref()
+    let first_omitted_key = entries.get(page.entries.len()).map(|(key, _)| key);
+    entries.starts_with(&page.entries) && page.next.as_ref() == first_omitted_key
 }
 
-/// Checks that an answer equals that of the model, apart from paging.
+/// Returns whether the result of a transaction equals that of the model, apart from paging.
 pub(crate) fn matches_model(actual: &Transacted, expected: &Transacted) -> bool {
-    let is_same = |pair| match pair {
-        (Outcome::Scanned(actual), Outcome::Scanned(full_page)) => {
-            actual == full_page
-                || (actual.at == full_page.at && is_first_page_of(&actual, &full_page.entries))
-        }
-        (actual, expected) => actual == expected,
-    };
-    (actual.is_met, actual.at, actual.outcomes.len())
-        == (expected.is_met, expected.at, expected.outcomes.len())
-        && actual.outcomes.iter().cloned().zip(expected.outcomes.iter().cloned()).all(is_same)
+    let mut outcome_pairs = actual.outcomes.iter().zip(&expected.outcomes);
+    actual.is_met == expected.is_met
+        && actual.at == expected.at
+        && actual.outcomes.len() == expected.outcomes.len()
+        && outcome_pairs.all(|(actual, expected)| outcome_matches_model(actual, expected))
 }
 
-/// Returns whether a node has called a transaction malformed. Release 0.1.0 does so, because it has no transactions.
+/// Returns whether an outcome equals that of the model, which returns all results of a scan in one page.
+fn outcome_matches_model(actual: &Outcome, expected: &Outcome) -> bool {
+    match (actual, expected) {
+        (Outcome::Scanned(page), Outcome::Scanned(full_page)) => {
+            page == full_page || (page.at == full_page.at && is_first_page_of(page, &full_page.entries))
+        }
+        _ => actual == expected,
+    }
+}
+
+/// Returns whether an encoded answer is `Malformed`. Release 0.1.0, which has no transactions, answers each one like that.
 pub(super) fn is_malformed_answer(answer: &[u8]) -> bool {
     matches!(Answer::decode(answer), Ok(Answer::Malformed))
 }
 
-/// Returns whether a transaction was rejected at a feature level at which release 0.1.0 can still run.
+/// Returns whether a transaction was refused because the cluster's feature level does not support transactions yet.
 pub(super) fn is_refused_for_feature_level(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::FeatureLevel { level } if *level < TRANSACTIONS)
 }
@@ -68,11 +74,12 @@ impl Transactions {
         &self.model.keys
     }
 
-    /// Executes a transaction.
+    /// Executes a committed transaction on the model.
     pub fn execute(&mut self, context: Applied, transaction: Transaction) {
         let first_operation = transaction.then.first().cloned();
         let answer = self.model.transact(context, transaction);
-        // A transaction on accounts must be executed only once. A refused one does not count, since its client may repeat it.
+        // A transaction on accounts must be executed only once. A refused one does not count, since its client may
+        // repeat it.
         if answer.is_ok()
             && let Some(Operation::Put { key, value, .. }) = first_operation
             && is_account_key(&key)
@@ -82,7 +89,7 @@ impl Transactions {
         self.model_answers.insert(context.at, answer);
     }
 
-    /// Executes a plain command.
+    /// Executes a committed put, compare-and-set or get on the model.
     pub fn execute_single_key_command(&mut self, context: Applied, command: Command) {
         self.model.execute(context, command);
     }
@@ -92,12 +99,12 @@ impl Transactions {
         self.model.on_session_end(index, session);
     }
 
-    /// Keeps the keys, but expects no answer to the transactions so far.
+    /// Forgets the model's answers, but keeps its keys. After a forced recovery, the earlier transactions are not checked.
     pub fn forget_answers(&mut self) {
         self.model_answers.clear();
     }
 
-    /// Returns the first transaction, with which the history of the store begins.
+    /// Returns the context of the first transaction. From then on, the store records its changes for watches.
     pub fn first_transaction(&self) -> Option<Applied> {
         self.model.first
     }
@@ -125,9 +132,12 @@ impl Transactions {
             .count()
     }
 
-    /// Checks all answers. The log was read up to `last_read_index`, and some state machine has applied it up to `applied_index`.
+    /// Checks all answers. The checker has read the log up to `last_read_index`, and some state machine has applied it
+    /// up to `applied_index`.
     pub fn check(&self, last_read_index: LogIndex, applied_index: LogIndex) -> Verdict {
-        self.check_answers(last_read_index, applied_index)?;
+        self.check_machine_answers(last_read_index)?;
+        self.check_all_executed(last_read_index.min(applied_index))?;
+        self.check_client_answers(last_read_index)?;
         if let Some(indexes) = self.account_transaction_indexes.values().find(|indexes| indexes.len() > 1) {
             return broken(
                 Rule::Transactions,
@@ -137,32 +147,47 @@ impl Transactions {
         Ok(())
     }
 
-    fn check_answers(&self, last_read_index: LogIndex, applied_index: LogIndex) -> Verdict {
-        for (at, answer) in self.machine_answers.range(..=last_read_index) {
-            let is_reported_malformed = is_malformed_answer(answer);
+    fn check_machine_answers(&self, last_read_index: LogIndex) -> Verdict {
+        for (index, encoded_answer) in self.machine_answers.range(..=last_read_index) {
             // `None` if the answer is neither a result nor a refusal of a transaction.
-            let answer = decode_answer::<Transacted>(answer).ok();
-            let expected = self.model_answers.get(at);
-            let matches_log = match (&answer, expected) {
-                (None, Some(Err(refusal))) => is_reported_malformed && is_refused_for_feature_level(refusal),
+            let actual = decode_answer::<Transacted>(encoded_answer).ok();
+            let expected = self.model_answers.get(index);
+            let is_correct = match (&actual, expected) {
+                // A node of release 0.1.0 cannot decode the transaction that newer nodes refuse.
+                (None, Some(Err(refusal))) => {
+                    is_malformed_answer(encoded_answer) && is_refused_for_feature_level(refusal)
+                }
                 (Some(Ok(actual)), Some(Ok(expected))) => matches_model(actual, expected),
-                (actual, expected) => actual.as_ref() == expected,
+                _ => actual.as_ref() == expected,
             };
-            if !matches_log {
+            if !is_correct {
                 let description = format!(
-                    "the transaction at index {at} was answered {answer:?}, the log says {expected:?}"
+                    "the transaction at index {index} was answered {actual:?}, the log says {expected:?}"
                 );
                 return broken(Rule::Transactions, description);
             }
         }
-        let mut expected_answers = self.model_answers.range(..=last_read_index.min(applied_index));
-        if let Some((at, _)) = expected_answers.find(|(at, _)| !self.machine_answers.contains_key(*at)) {
-            return broken(Rule::Transactions, format!("the transaction at index {at} was not executed"));
+        Ok(())
+    }
+
+    /// Checks that some state machine has answered each transaction up to `last_index`.
+    fn check_all_executed(&self, last_index: LogIndex) -> Verdict {
+        for (index, _) in self.model_answers.range(..=last_index) {
+            if !self.machine_answers.contains_key(index) {
+                return broken(
+                    Rule::Transactions,
+                    format!("the transaction at index {index} was not executed"),
+                );
+            }
         }
+        Ok(())
+    }
+
+    fn check_client_answers(&self, last_read_index: LogIndex) -> Verdict {
         for transacted in self.client_answers.iter().filter(|transacted| transacted.at <= last_read_index) {
             let expected = self.model_answers.get(&transacted.at);
-            let matches_log = matches!(expected, Some(Ok(expected)) if matches_model(transacted, expected));
-            if !matches_log {
+            let is_correct = matches!(expected, Some(Ok(expected)) if matches_model(transacted, expected));
+            if !is_correct {
                 let description = format!("a client was answered {transacted:?}, the log says {expected:?}");
                 return broken(Rule::Transactions, description);
             }

@@ -1,4 +1,7 @@
 //! (Ours) A model of the key-value store, without paging, structural sharing or indexes, that keeps all of its changes.
+//!
+//! An *entry* is the value of a key with its metadata. An *ephemeral* key (`is_held`) belongs to a session, and is deleted
+//! when that ends. `TRANSACTIONS`, `SYSTEM_KEYS` and `INDEXES` are the feature levels that introduced these features.
 
 use bytes::Bytes;
 use rivven_cluster::history::Change;
@@ -11,13 +14,16 @@ use rivven_cluster::kv::{
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::sorted_map::SortedMap;
 
-/// Keys, each with its entry and its version.
+/// The key `rivven.`, which sorts just before the prefix of the system keys, `rivven/`.
+const KEY_BEFORE_SYSTEM_KEYS: &[u8] = b"rivven.";
+
+/// Keys, each with its entry and its version, which counts the writes since its creation.
 pub(crate) type Keys = SortedMap<Bytes, (Entry, u64)>;
 
-/// A log entry with a command.
+/// The context in which a command is applied.
 #[derive(Clone, Copy)]
 pub struct Applied {
-    /// Index of the entry.
+    /// Log index of the command.
     pub at: LogIndex,
     /// The session in which the command was sent.
     pub session: Option<LogIndex>,
@@ -25,33 +31,35 @@ pub struct Applied {
     pub level: u16,
 }
 
-/// The keys that the coordination workload has set. Commands with a ticket of the simulator do not reach it.
+/// The keys that the coordination workload has set. The commands of the application's clients are not modelled here.
 #[derive(Default)]
 pub(crate) struct Model {
     pub(crate) keys: Keys,
     /// All changes, in the order of the log.
     pub(crate) changes: Vec<Change<Entry>>,
-    /// The first transaction, with which the history begins.
+    /// The context of the first successful transaction. From then on, the store records its changes for watches.
     pub(crate) first: Option<Applied>,
     /// Feature level of the last command, even if that was refused.
     pub(crate) level: u16,
 }
 
 impl Model {
-    /// Executes a plain command.
+    /// Executes a command on a single key, outside of a transaction.
     pub(crate) fn execute(&mut self, context: Applied, command: Command) {
         self.level = context.level;
         match command {
             Command::Put { key, value } => self.put_without_session(context, key, value),
-            Command::CompareAndSet { key, expected, value }
-                if self.entry(&key).map(|entry| &entry.value) == expected.as_ref() =>
-            {
-                self.put_without_session(context, key, value);
+            Command::CompareAndSet { key, expected, value } => {
+                let current_value = self.entry(&key).map(|entry| &entry.value);
+                if current_value == expected.as_ref() {
+                    self.put_without_session(context, key, value);
+                }
             }
-            Command::CompareAndSet { .. } | Command::Get { .. } => {}
+            Command::Get { .. } => {}
         }
     }
 
+    /// Executes a transaction: its `then` branch if all its conditions are met, and otherwise the other branch.
     pub(crate) fn transact(
         &mut self,
         context: Applied,
@@ -61,12 +69,15 @@ impl Model {
         let tests_versions = transaction.conditions.iter().any(|(_, test)| matches!(test, Test::Version(_)));
         if self.level < TRANSACTIONS {
             return Err(Refusal::FeatureLevel { level: self.level });
-        } else if self.level < SYSTEM_KEYS && tests_versions {
+        }
+        // Versions came with the same feature level as system keys.
+        if self.level < SYSTEM_KEYS && tests_versions {
             return Err(Refusal::Malformed);
-        } else if transaction.then.len() > OPERATIONS_MAX {
+        }
+        if transaction.then.len() > OPERATIONS_MAX {
             return Err(Refusal::TooManyOperations);
         }
-        let is_met = self.is_met(&transaction);
+        let is_met = self.conditions_hold(&transaction);
         let operations = if is_met { transaction.then } else { transaction.otherwise };
         self.check_limits(context.session, &operations)?;
         if self.first.is_none() {
@@ -89,29 +100,38 @@ impl Model {
         self.keys.get(key).map(|(entry, _)| entry)
     }
 
-    /// Returns the keys that belong to a session, and are deleted when it ends.
+    /// Returns the version of a key, which is 0 if the key is absent.
+    fn version(&self, key: &[u8]) -> u64 {
+        self.keys.get(key).map_or(0, |(_entry, version)| *version)
+    }
+
+    fn entries(&self) -> impl Iterator<Item = (&Bytes, &Entry)> {
+        self.keys.iter().map(|(key, (entry, _version))| (key, entry))
+    }
+
     fn ephemeral_keys_of(&self, session: LogIndex) -> impl Iterator<Item = &Bytes> {
-        self.keys.iter().filter(move |(_, (entry, _))| entry.session == Some(session)).map(|(key, _)| key)
+        self.entries().filter(move |(_, entry)| entry.session == Some(session)).map(|(key, _)| key)
     }
 
-    /// Checks that a range includes a key. A range that begins before the system keys excludes them.
+    /// Returns whether a range includes a key. A range that begins before the system keys excludes them.
     pub(crate) fn covers(&self, range: &Range, key: &[u8]) -> bool {
-        // `rivven.` sorts just before the prefix of the system keys.
-        let excludes_system_keys = self.level >= SYSTEM_KEYS && range.contains(b"rivven.");
-        range.contains(key) && !(excludes_system_keys && key.starts_with(SYSTEM_PREFIX.as_bytes()))
+        let excludes_system_keys = self.level >= SYSTEM_KEYS && range.contains(KEY_BEFORE_SYSTEM_KEYS);
+        let is_hidden = excludes_system_keys && key.starts_with(SYSTEM_PREFIX.as_bytes());
+        range.contains(key) && !is_hidden
     }
 
+    /// Returns the keys that a range [covers](Self::covers), with their entries.
     pub(crate) fn keys_in(&self, range: &Range) -> impl Iterator<Item = (&Bytes, &Entry)> {
-        self.keys.iter().filter(|(key, _)| self.covers(range, key)).map(|(key, (entry, _))| (key, entry))
+        self.entries().filter(|(key, _)| self.covers(range, key))
     }
 
-    fn is_met(&self, transaction: &Transaction) -> bool {
+    fn conditions_hold(&self, transaction: &Transaction) -> bool {
         transaction.conditions.iter().all(|(key, test)| self.condition_holds(key, test))
     }
 
     /// Returns the operations that a transaction would execute.
     pub(crate) fn branch<'a>(&self, transaction: &'a Transaction) -> &'a [Operation] {
-        if self.is_met(transaction) { &transaction.then } else { &transaction.otherwise }
+        if self.conditions_hold(transaction) { &transaction.then } else { &transaction.otherwise }
     }
 
     fn condition_holds(&self, key: &Bytes, test: &Test) -> bool {
@@ -123,34 +143,39 @@ impl Model {
             Test::CreatedAt(index) => entry.is_some_and(|entry| entry.created == *index),
             Test::ModifiedAt(index) => entry.is_some_and(|entry| entry.modified == *index),
             Test::UnchangedAfter(index) => entry.is_none_or(|entry| entry.modified <= *index),
-            Test::Version(version) => self.keys.get(key).map_or(0, |(_, version)| *version) == *version,
+            Test::Version(version) => self.version(key) == *version,
             _ => unreachable!("no simulated client uses another condition"),
         }
     }
 
-    /// Checks the number of keys that the operations would delete, and that their session would hold.
+    /// Checks the limits on the keys that the operations would delete, and on the ephemeral keys of their session.
     fn check_limits(&self, session: Option<LogIndex>, operations: &[Operation]) -> Result<(), Refusal> {
+        // `Knob::or` returns the default limit, unless this run has lowered it.
+        let deleted_max = Knob::DeletedKeys.or(DELETED_MAX);
+        let ephemeral_max = Knob::SessionKeys.or(HELD_MAX);
         let mut new_ephemeral_count = 0;
         let mut deleted_count = 0;
         for operation in operations {
             if let Operation::Put { key, is_held: true, .. } = operation {
                 let session = session.ok_or(Refusal::NoSession)?;
-                if self.entry(key).is_none_or(|entry| entry.session != Some(session)) {
+                let is_already_owned = self.entry(key).is_some_and(|entry| entry.session == Some(session));
+                if !is_already_owned {
                     new_ephemeral_count += 1;
                 }
             } else if let Operation::Delete(range) = operation {
                 deleted_count += self.keys_in(range).count();
-                if deleted_count > Knob::DeletedKeys.or(DELETED_MAX) {
+                if deleted_count > deleted_max {
                     return Err(Refusal::TooManyKeys);
                 }
             }
         }
-        let is_session_full = |session| {
-            new_ephemeral_count > 0
-                && self.ephemeral_keys_of(session).count() + new_ephemeral_count
-                    > Knob::SessionKeys.or(HELD_MAX)
-        };
-        if session.is_some_and(is_session_full) { Err(Refusal::SessionFull) } else { Ok(()) }
+        if let Some(session) = session
+            && new_ephemeral_count > 0
+            && self.ephemeral_keys_of(session).count() + new_ephemeral_count > ephemeral_max
+        {
+            return Err(Refusal::SessionFull);
+        }
+        Ok(())
     }
 
     fn apply_operation(&mut self, context: Applied, operation: Operation) -> Outcome {
@@ -182,32 +207,30 @@ impl Model {
 
     /// Writes a key, which belongs to the session if `is_ephemeral`. Returns its previous entry.
     fn put(&mut self, context: Applied, key: Bytes, value: Bytes, is_ephemeral: bool) -> Option<Entry> {
-        // From this feature level on, an entry always has the log indexes of its creation and its last change. At earlier levels,
-        // they are zero until the first transaction.
-        let has_indexes = self.level >= INDEXES;
-        let modified = if has_indexes || self.first.is_some() { context.at } else { LogIndex::default() };
+        // Below the feature level `INDEXES`, the log indexes in an entry are zero until the first transaction.
+        let records_indexes = self.level >= INDEXES || self.first.is_some();
+        let modified = if records_indexes { context.at } else { LogIndex::default() };
         let previous_entry = self.entry(&key);
-        // A system key, such as that of a lock, stays with its session even if another one writes it.
-        let keeps_owner = has_indexes && key.starts_with(SYSTEM_PREFIX.as_bytes());
-        let session = match previous_entry.and_then(|entry| entry.session) {
-            Some(owner) if keeps_owner => Some(owner),
-            _ if is_ephemeral => context.session,
-            _ => None,
+        let created = previous_entry.map_or(modified, |entry| entry.created);
+        let previous_owner = previous_entry.and_then(|entry| entry.session);
+        // From that level on, a system key, such as that of a lock, keeps its owner even if another session writes it.
+        let keeps_owner = self.level >= INDEXES && key.starts_with(SYSTEM_PREFIX.as_bytes());
+        let session = if keeps_owner && previous_owner.is_some() {
+            previous_owner
+        } else if is_ephemeral {
+            context.session
+        } else {
+            None
         };
-        let entry = Entry {
-            value,
-            created: previous_entry.map_or(modified, |entry| entry.created),
-            modified,
-            session,
-        };
-        self.replace_entry(context.at, key, Some(entry))
+        self.replace_entry(context.at, key, Some(Entry { value, created, modified, session }))
     }
 
-    /// Replaces or deletes the entry of a key, and records the change. Returns the previous entry.
+    /// Replaces the entry of a key with `after`, or deletes it if that is `None`. Records the change, and returns the
+    /// previous entry.
     fn replace_entry(&mut self, index: LogIndex, key: Bytes, after: Option<Entry>) -> Option<Entry> {
-        let (before, version) = self.keys.remove(&key).unzip();
-        // Versions are counted only from this feature level on.
-        let previous_version = if self.level >= SYSTEM_KEYS { version.unwrap_or_default() } else { 0 };
+        // Below the feature level `SYSTEM_KEYS`, writes are not counted, and each key has version 1.
+        let previous_version = if self.level >= SYSTEM_KEYS { self.version(&key) } else { 0 };
+        let before = self.keys.remove(&key).map(|(entry, _version)| entry);
         if let Some(entry) = &after {
             self.keys.insert(key.clone(), (entry.clone(), previous_version + 1));
         }

@@ -1,4 +1,6 @@
 //! (Ours) Passes what the clients have observed to the checkers, and checks their history at the end.
+//!
+//! The *coordination workload* consists of the clients that use sessions, transactions, watches and locks.
 
 use rivven_cluster::primitives::saturating_u64;
 
@@ -23,6 +25,7 @@ impl Checkers {
         let verdict = match &observation {
             Observation::Watched(response) => self.clients_after_recovery.check_watch(response),
             Observation::Executed { session, at } => self.clients_after_recovery.check_session(*session, *at),
+            // Only the coordination checker looks at these.
             Observation::Transacted(_)
             | Observation::Compacted { .. }
             | Observation::LeaseReliance { .. }
@@ -39,10 +42,11 @@ impl Checkers {
     pub fn finish<A: Application>(
         &mut self,
         app: &A,
-        Scenario { seed, shape, .. }: &Scenario,
+        scenario: &Scenario,
         history: &History,
         coverage: &mut Coverage,
     ) -> Result<(), Undecided> {
+        let shape = &scenario.shape;
         let completed_count = history.counts().done;
         self.count_checks(Rule::Acknowledged, completed_count);
         self.count_checks(Rule::Oracle, completed_count);
@@ -53,21 +57,26 @@ impl Checkers {
         self.count_final_checks();
         self.record_verdict(self.records.check_unwritten());
         self.check_coordination_workload(shape);
-        let changes = self.coordination.as_ref().map(Coordination::changes).unwrap_or_default();
-        self.record_verdict(self.groups.check_revocations(changes, &self.records));
+        // Consumer groups keep their state in the key-value store.
+        let key_changes = self.coordination.as_ref().map(Coordination::changes).unwrap_or_default();
+        self.record_verdict(self.groups.check_revocations(key_changes, &self.records));
         if let Some(coordination) = &self.coordination {
             for (mark, count) in coordination.marks() {
                 coverage.hit_many(mark, count);
             }
         }
-        if !seed.is_multiple_of(RUNS_PER_LINEARIZATION_SEARCH) {
+        if !scenario.seed.is_multiple_of(RUNS_PER_LINEARIZATION_SEARCH) {
             return Ok(());
         }
-        let verdict = match self.forced_recovery_at.map(|at| saturating_u64(at.as_nanos())) {
+        let verdict = match self.forced_recovery_at {
             None => linearizable(app, history)?,
-            Some(recovery_at_ns) => linearizable_across_loss(app, history, recovery_at_ns, |operation| {
-                self.applied_commands.has_applied(operation)
-            })?,
+            // A forced recovery may lose acknowledged writes.
+            Some(recovery_at) => {
+                let recovery_at_ns = saturating_u64(recovery_at.as_nanos());
+                linearizable_across_loss(app, history, recovery_at_ns, |operation| {
+                    self.applied_commands.has_applied(operation)
+                })?
+            }
         };
         self.count_checks(Rule::Linearizability, completed_count);
         self.record_verdict(verdict);
@@ -77,14 +86,15 @@ impl Checkers {
     /// Checks the rules of the coordination workload, if the run has one.
     fn check_coordination_workload(&mut self, shape: &Shape) {
         let Some(coordination) = &self.coordination else { return };
-        let mut try_excuse = |lifetime, ended_at| {
-            let is_distorted = self.uneven_clocks.may_distort(lifetime, ended_at);
-            if is_distorted {
+        // A lease may end early if a clock has jumped or drifted during its lifetime.
+        let mut excuse_early_expiry = |lease_lifetime, ended_at| {
+            let has_clock_fault = self.uneven_clocks.may_distort(lease_lifetime, ended_at);
+            if has_clock_fault {
                 self.tally.count_exemption(Exemption::UnevenClocks);
             }
-            is_distorted
+            has_clock_fault
         };
-        for verdict in coordination.check(shape, &mut try_excuse) {
+        for verdict in coordination.check(shape, &mut excuse_early_expiry) {
             self.record_verdict(verdict);
         }
     }
@@ -98,6 +108,7 @@ impl Checkers {
                         self.count_checks(rule, cases);
                     }
                 }
+                // The checker has missed a committed entry, so the observations go unchecked.
                 None => self.exempt(Exemption::IncompleteLog),
             }
         }

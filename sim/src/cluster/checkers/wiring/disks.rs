@@ -1,4 +1,7 @@
 //! (Ours) Tells the checkers what faults have done to a disk, and what a starting node finds on it.
+//!
+//! A *foreign* node belongs to a second cluster, and is not checked. A node *quarantines* a damaged store: it moves the
+//! files aside, and starts with an empty one.
 
 use rivven_cluster::node::Durable;
 
@@ -8,12 +11,13 @@ use crate::cluster::checkers::resources::{self, LogUsage};
 use crate::kit::rule::Rule;
 
 impl Checkers {
-    /// Records that the disk of `node` was emptied. The node starts again from nothing.
+    /// Records that the disk of `node` was wiped, so that the node restarts without any state.
     pub fn on_disk_wiped(&mut self, node: u64) {
         self.databases.allow_missing_state(node);
         self.wiped_nodes.insert(node);
         self.last_index_at_wipe = self.last_index;
         self.quarantined_nodes.remove(&node);
+        // A foreign node stays marked as damaged, which keeps the checks of its disk off.
         if !self.one_cluster.is_foreign(node) {
             self.damaged_nodes.remove(&node);
         }
@@ -23,12 +27,12 @@ impl Checkers {
         self.records.on_disk_wiped(node);
     }
 
-    /// Checks whether the disk of `node` was ever emptied.
+    /// Returns whether the disk of `node` was ever wiped.
     pub fn was_wiped(&self, node: u64) -> bool {
         self.wiped_nodes.contains(&node)
     }
 
-    /// Checks whether an entry was committed that no log had when the last disk was emptied.
+    /// Returns whether an entry was committed that was appended after the latest wipe of any disk.
     pub fn has_committed_since_wipe(&self) -> bool {
         self.commit_index > self.last_index_at_wipe
     }
@@ -36,7 +40,9 @@ impl Checkers {
     /// Records that a process of `node` started on an empty store, because it has quarantined a damaged one. That must not
     /// happen on a sound disk.
     pub fn on_start_after_quarantine(&mut self, node: u64) {
-        if !self.damaged_nodes.contains(&node) && !self.awaiting_first_write.contains(&node) {
+        // Until its first write, a node finds the same quarantined store at each start.
+        let is_still_quarantined = self.awaiting_first_write.contains(&node);
+        if !self.is_damaged(node) && !is_still_quarantined {
             let (rule, description) = if self.nodes_with_corrupt_records.contains(&node) {
                 (Rule::Repair, "quarantines its store, although only records are damaged")
             } else {
@@ -51,7 +57,7 @@ impl Checkers {
         self.on_start(node, &Durable::default());
     }
 
-    /// Records that `node` refuses to start on its disk, which must be a damaged one.
+    /// Checks that `node`, which refuses to start, has a damaged disk.
     pub fn on_start_refused(&mut self, node: u64, error: &str) {
         if !self.is_damaged(node) {
             self.record_violation(
@@ -72,22 +78,23 @@ impl Checkers {
         self.controller.unsuitable_nodes.insert(node);
     }
 
-    /// Records that records of `node` have decayed.
+    /// Notes that a fault has corrupted partition records on the disk of `node`.
     pub fn on_records_decayed(&mut self, node: u64) {
         self.nodes_with_corrupt_records.insert(node);
     }
 
-    /// Records damage that could be repaired and is still there, or that there is none. The run waits for the repair.
+    /// Sets the description of repairable damage that still exists, or clears it with `None`. The run waits for the repair,
+    /// unless [`Rule::Repair`] is ignored.
     pub fn set_unrepaired(&mut self, damage: Option<String>) {
         self.unrepaired_damage = if self.ignored_rules.contains(&Rule::Repair) { None } else { damage };
     }
 
-    /// Describes damage that could be repaired, and is still there.
+    /// Returns the description of repairable damage that still exists.
     pub fn unrepaired_damage(&self) -> Option<String> {
         self.unrepaired_damage.clone()
     }
 
-    /// Records one more damage of the disk of `node`.
+    /// Records that bits have flipped on the disk of `node`. Each such fault may cost the node one written batch.
     pub fn on_damage(&mut self, node: u64) {
         self.mark_damaged(node);
         self.stored_state.on_damage(node);
@@ -100,7 +107,7 @@ impl Checkers {
         self.stop_checking(Exemption::RevertedDisk);
     }
 
-    /// Checks whether the disk of `node` may have lost or changed data without an error.
+    /// Returns whether the disk of `node` may have lost or changed data without an error.
     pub fn is_damaged(&self, node: u64) -> bool {
         self.damaged_nodes.contains(&node)
     }
@@ -138,18 +145,7 @@ impl Checkers {
             );
         }
         self.replayed_log.on_written(&durable.entries);
-        // A store may overlook that it has lost some data. But it must notice that all data is gone.
-        let has_lost_everything = *durable == Durable::default() && self.durable_promises.is_member(node);
-        let durability_verdict = self.durable_promises.on_start(node, durable);
-        let stored_verdict = self.stored_state.on_start(node, durable, durability_verdict.is_ok());
-        self.count_check_if(Rule::Stored, durable.snapshot.is_some());
-        if durability_verdict.is_err() && self.damaged_nodes.contains(&node) && !has_lost_everything {
-            // The store could not detect this: its newest blocks were misdirected or damaged.
-            self.record_verdict(stored_verdict);
-            self.stop_checking(Exemption::RevertedDisk);
-        } else {
-            self.record_verdict(durability_verdict);
-        }
+        self.check_durability(node, durable);
         self.formation.record_state(node, &durable.standing);
         let verdict = self.log_matching.on_start(node, durable);
         self.record_verdict(verdict);
@@ -158,12 +154,31 @@ impl Checkers {
         self.gossip.on_start(node);
         self.metadata.on_start(node);
         self.records.on_start(node, durable);
-        self.applied_commands.on_start(node, durable.snapshot.as_ref().map(|snapshot| snapshot.at.index));
+        let snapshot_index = durable.snapshot.as_ref().map(|snapshot| snapshot.at.index);
+        self.applied_commands.on_start(node, snapshot_index);
     }
 
-    /// Checks that no fault has damaged the disk of `node` or its records.
+    /// Checks that a starting node has found all the state that its disk had reported as durable.
+    fn check_durability(&mut self, node: u64, durable: &Durable) {
+        // A store may overlook that it has lost some data. But it must notice that all data is gone.
+        let has_lost_everything = *durable == Durable::default() && self.durable_promises.is_member(node);
+        let durability_verdict = self.durable_promises.on_start(node, durable);
+        let is_intact = durability_verdict.is_ok();
+        let earlier_state_verdict = self.stored_state.on_start(node, durable, is_intact);
+        self.count_check_if(Rule::Stored, durable.snapshot.is_some());
+        if !is_intact && self.is_damaged(node) && !has_lost_everything {
+            // A store cannot detect that its newest blocks were misdirected or damaged. It must then return a state that it
+            // had earlier, like a disk that was reverted.
+            self.record_verdict(earlier_state_verdict);
+            self.stop_checking(Exemption::RevertedDisk);
+        } else {
+            self.record_verdict(durability_verdict);
+        }
+    }
+
+    /// Returns whether no fault has damaged the disk of `node` or its records.
     fn has_sound_disk(&self, node: u64) -> bool {
-        !self.damaged_nodes.contains(&node) && !self.nodes_with_corrupt_records.contains(&node)
+        !self.is_damaged(node) && !self.nodes_with_corrupt_records.contains(&node)
     }
 
     /// Checks that `node` repairs data only on a damaged disk.

@@ -1,4 +1,7 @@
 //! (Ours) Passes the calls, snapshots and databases of the state machines to the checkers.
+//!
+//! A *database* holds the state of a state machine that keeps it on disk (`stored()` returns `Some`). A *foreign* node
+//! belongs to a second cluster, and is not checked.
 
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::SYSTEM_KEYS;
@@ -32,7 +35,7 @@ impl Checkers {
         self.applied_commands.on_drained(node);
     }
 
-    /// Checks the rules of the application on the state machine of `node`.
+    /// Checks the application's own invariants on the state machine of `node`.
     pub fn check_application<A: Application>(&mut self, app: &A, node: u64, machine: &A::Machine) {
         if self.one_cluster.is_foreign(node) {
             return;
@@ -43,18 +46,18 @@ impl Checkers {
         }
     }
 
-    /// Checks the ended sessions that the state machine of `node` has learned of.
+    /// Records the ends of sessions that `node` has reported to its state machine.
     pub fn on_sessions_ended(&mut self, node: u64, session_ends: &[SessionEnd]) {
         if !self.one_cluster.is_foreign(node)
             && let Some(coordination) = &mut self.coordination
         {
-            for session_end in session_ends.iter() {
+            for session_end in session_ends {
                 coordination.on_session_end(*session_end);
             }
         }
     }
 
-    /// Checks whether the command that makes state machines fail was appended at an index.
+    /// Returns whether the poison pill, a command that makes state machines fail, was appended at an index.
     pub fn is_poison(&self, index: LogIndex) -> bool {
         self.poison_indexes.contains(&index)
     }
@@ -75,6 +78,7 @@ impl Checkers {
                 format!("node {node} saves a snapshot of which a restore loses a part"),
             );
         }
+        // The cluster state precedes the state machine's. Below the feature level `SYSTEM_KEYS`, it ends with the metadata.
         let cluster_bytes = &snapshot.state[..snapshot.state.len() - machine_bytes.len()];
         if cluster_state.metadata().feature_level() < SYSTEM_KEYS
             && !cluster_bytes.ends_with(&cluster_state.metadata_snapshot())
@@ -84,13 +88,16 @@ impl Checkers {
                 format!("node {node} saves a section after the metadata, which its feature level lacks"),
             );
         }
+        // Only a run with a fault that makes the state undecodable pays for a trial restore.
         if !self.expects_unreadable_state {
             return;
         }
-        // A cluster that has recorded no rules runs the first version.
+        // The `rules` are the name and the version of the state machine. A cluster that has recorded none runs version 1.
         let version = cluster_state.rules().map_or(1, |rules| rules.version);
-        let mut machine = app.machine_of(app.releases());
-        // A state on disk restores a snapshot only after a node has asked for it.
+        // Releases are numbered from 1, so their count is the number of the latest one.
+        let latest_release = app.releases();
+        let mut machine = app.machine_of(latest_release);
+        // A state machine with a database restores a snapshot only after a call of `stored`, which every node makes.
         let _ = machine.stored();
         if let Err(error) = machine.restore_as(version, machine_bytes) {
             self.record_violation(
@@ -100,7 +107,7 @@ impl Checkers {
         }
     }
 
-    /// Records that the state machine of a node begins to return wrong results.
+    /// Records that a fault makes a state machine return wrong results from now on, which some node must report.
     pub fn expect_divergence(&mut self) {
         self.divergence = InjectedDivergence::Unreported;
     }
@@ -116,7 +123,7 @@ impl Checkers {
         }
     }
 
-    /// Records the calls that a node has made to a state machine on disk.
+    /// Records the calls that a node has made to a state machine with a database.
     pub(crate) fn record_database_calls<M: StateMachine>(&mut self, node: u64, process: &Node<Recorded<M>>) {
         let calls = process.state_machine().take_changes();
         if !self.one_cluster.is_foreign(node) {
@@ -124,10 +131,13 @@ impl Checkers {
         }
     }
 
-    /// Records that a node with a state on disk has restored a snapshot. It may keep its log, so no write shows that.
+    /// Records a restore, if a state machine with a database has finished one since the last call. The node may keep its
+    /// log, so its writes do not show the restore.
     pub(crate) fn on_restore<M: StateMachine>(&mut self, node: u64, process: &Node<Recorded<M>>) {
         let machine = process.state_machine();
-        if machine.stored().is_some() && process.pending_task().is_none() && machine.take_restored() {
+        let has_database = machine.stored().is_some();
+        // While an executor task is pending, the restore may still be in progress.
+        if has_database && process.pending_task().is_none() && machine.take_restored() {
             self.databases.allow_missing_state(node);
             self.applied_commands.on_start(node, Some(process.machine_status().applied));
         }
@@ -138,7 +148,9 @@ impl Checkers {
         self.databases.allow_missing_state(node);
     }
 
-    /// Records the rows of a survivor whose database does not match its log. [`Self::on_recovery`] follows.
+    /// Accepts the `database` of the survivor of a forced recovery as the true state, although it does not match the log.
+    ///
+    /// Does nothing if `database` is `None`. Call it before [`Self::on_recovery`].
     pub(crate) fn adopt_rows(
         &mut self,
         app: &impl Application,
@@ -151,7 +163,8 @@ impl Checkers {
         self.applied_commands.adopt_database(database.index, log_continues_at);
     }
 
-    /// Checks that the journal of a node is no longer than its size and its readers allow.
+    /// Checks that the journal of recent commands in a node's database exceeds its target size only by what the peers that
+    /// fetch its state need.
     pub(crate) fn check_journal_size<M: StateMachine>(&mut self, node: u64, process: &Node<M>) {
         if let Some(disk_state) = process.state_machine().stored()
             && !process.lacks_state()
@@ -164,6 +177,7 @@ impl Checkers {
 
     /// Checks what a node has found in its database when it started.
     pub fn check_database(&mut self, app: &impl Application, node: u64, contents: &Contents) {
+        // After an injected divergence, a database need not match the log.
         if self.divergence != InjectedDivergence::None {
             self.exempt(Exemption::UncheckedCopy);
         } else if !self.has_stopped_checking && !self.one_cluster.is_foreign(node) {

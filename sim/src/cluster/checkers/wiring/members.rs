@@ -1,4 +1,6 @@
 //! (Ours) Tells the checkers about the members: their binaries, a second cluster, and a forced recovery.
+//!
+//! A *forced recovery* continues a cluster that has lost its quorum with one node, the *survivor*.
 
 use core::time::Duration;
 
@@ -15,12 +17,12 @@ use crate::cluster::storage::offline::SurvivorState;
 use crate::kit::rule::{Rule, broken};
 
 impl Checkers {
-    /// Checks whether the cluster has ever formed.
+    /// Returns whether the cluster has ever formed.
     pub fn has_formed(&self) -> bool {
         self.formation.has_formed()
     }
 
-    /// Checks whether the disk of `node` belongs to a cluster.
+    /// Returns whether the disk of `node` records a membership in a cluster.
     pub fn is_member(&self, node: u64) -> bool {
         self.durable_promises.is_member(node)
     }
@@ -38,9 +40,10 @@ impl Checkers {
     /// Checks that the ID that a joining node is given was never used before.
     pub fn on_enroll(&mut self, node: NodeId) {
         let is_first_enrollment = self.enrolled_ids.insert(node);
-        let verdict = if is_first_enrollment && !self.durable_promises.is_member(node.value()) {
+        let verdict = if is_first_enrollment && !self.is_member(node.value()) {
             Ok(())
         } else {
+            // This falls under the rule about forced recoveries, which can lose the record of an enrollment.
             broken(Rule::Survivor, format!("the ID {node} is given to a second node"))
         };
         self.record_check(Rule::Survivor, verdict);
@@ -51,12 +54,14 @@ impl Checkers {
         self.nodes_to_remove.extend(nodes.iter().copied().filter_map(NodeId::new));
     }
 
-    /// Records that a second cluster may arise. Both may acknowledge writes until this time. From now on, only
-    /// [`Rule::OneCluster`] is checked, besides the rules that [`Self::stop_checking`] keeps.
+    /// Records that a second cluster may arise. Both clusters may acknowledge writes until `writes_allowed_until`.
+    ///
+    /// From now on, only [`Rule::OneCluster`] is checked, besides the rules that [`Self::stop_checking`] keeps.
     pub fn on_split_brain(&mut self, writes_allowed_until: Duration) {
-        let is_checked = !self.ignored_rules.contains(&Rule::OneCluster);
+        let was_rule_enabled = !self.ignored_rules.contains(&Rule::OneCluster);
+        // This disables `Rule::OneCluster`, too, so it is enabled again below.
         self.stop_checking(Exemption::SplitBrain);
-        if is_checked {
+        if was_rule_enabled {
             self.ignored_rules.remove(&Rule::OneCluster);
         }
         self.one_cluster.excuse_until(writes_allowed_until);
@@ -64,7 +69,8 @@ impl Checkers {
 
     /// Checks that an initial member with a new disk has not bootstrapped again, even if no client has written to it yet.
     pub(crate) fn check_no_second_bootstrap(&mut self, node: u64) {
-        if self.one_cluster.is_foreign(node) {
+        let is_in_second_cluster = self.one_cluster.is_foreign(node);
+        if is_in_second_cluster {
             self.record_violation(
                 Rule::OneCluster,
                 format!("node {node} has founded a second cluster beside its first"),
@@ -72,20 +78,23 @@ impl Checkers {
         }
     }
 
-    /// Returns whether the cluster has continued with one node.
+    /// Returns whether a forced recovery or a restore from a backup has taken place.
     pub fn has_recovered_by_force(&self) -> bool {
         self.forced_recovery_at.is_some()
     }
 
-    /// Records that the cluster continues with `node` alone, after a forced recovery or a restore. `survivor_state` is what the
-    /// operator's command read, and `durable` is the state on the disk after it.
+    /// Records that the cluster continues with `node` alone, after a forced recovery or a restore.
+    ///
+    /// `survivor_state` is what the node had before the operator's command, and `durable` is what it has afterwards.
     pub fn on_recovery(&mut self, node: u64, survivor_state: &SurvivorState, durable: &Durable) {
+        let log_continues_at = durable.continues_at().unwrap_or_default();
         if let Some(snapshot) = &durable.snapshot {
             self.databases.forget_after(snapshot.at.index);
         }
+        // The results that clients have seen are checked against the old log, before the model forgets that log.
         self.check_claims();
         if let Some(model) = &mut self.model {
-            model.on_recovery(durable.continues_at().unwrap_or_default());
+            model.on_recovery(log_continues_at);
         }
         self.exempt(Exemption::LostWrites);
         self.count_check(Rule::Survivor);
@@ -96,13 +105,15 @@ impl Checkers {
             self.latest_leader.term,
         ));
         self.controller = Controller::default();
-        let common_prefix_end =
-            self.committed.common_prefix_end(&self.log_matching.prefixes_of(&survivor_state.durable));
+        // Committed entries are lost from where the survivor's log differs from the committed log.
+        let survivor_log = self.log_matching.prefixes_of(&survivor_state.durable);
+        let common_prefix_end = self.committed.common_prefix_end(&survivor_log);
         self.applied_commands.on_recovery(common_prefix_end, self.last_index);
         self.metadata.on_recovery(common_prefix_end);
         self.records.on_recovery(node, &durable.logs);
         self.committed.on_recovery(durable);
         self.durable_promises.on_recovery(node, durable);
+        // The recovery has rewritten the store, so its earlier states no longer count.
         self.stored_state.on_disk_wiped(node);
         self.session_ids.on_recovery();
         self.fencing_tokens.on_recovery();
@@ -110,16 +121,13 @@ impl Checkers {
         self.access.on_recovery(&survivor_state.durable);
         self.survivor_metadata.on_recovery(node, &survivor_state.holdings);
         if let Some(coordination) = &mut self.coordination {
-            coordination.on_recovery(
-                &survivor_state.durable,
-                self.last_index,
-                durable.continues_at().unwrap_or_default(),
-            );
+            coordination.on_recovery(&survivor_state.durable, self.last_index, log_continues_at);
         }
         self.forced_recovery_at = Some(self.now);
         self.links.is_after_forced_recovery = true;
         self.clients_after_recovery.on_recovery(self.last_index);
         self.groups.on_recovery();
+        // These checkers start over, because all that they know is about the lost cluster.
         self.cluster_time = self.cluster_time.cleared();
         self.read_indexes = Default::default();
         self.readiness = Default::default();
@@ -141,8 +149,8 @@ impl Checkers {
         self.record_verdict(verdict);
     }
 
-    /// Records that `node` halts or refuses to start because its program does not support the rules in force. Only a program
-    /// that was rolled back may do so.
+    /// Records that `node` halts or refuses to start because its binary does not support the cluster's version of the state
+    /// machine. That is correct only if the binary was rolled back: otherwise, the version was raised too early.
     pub fn on_unsupported_rules(&mut self, node: u64, was_rolled_back: bool, error: &str) {
         if !was_rolled_back {
             self.record_violation(

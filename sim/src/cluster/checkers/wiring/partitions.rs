@@ -1,4 +1,7 @@
 //! (Ours) Passes the metadata, the replicas and what their clients learn to the checkers.
+//!
+//! A *foreign* node belongs to a second cluster, and is not checked. A node is *drained* when it has returned all outputs
+//! of a step.
 
 use rivven_cluster::id::{LeaderEpoch, PartitionId};
 use rivven_cluster::partition::metadata::Metadata;
@@ -10,13 +13,14 @@ use crate::cluster::checkers::{Checkers, newest_metadata};
 use crate::kit::rule::Rule;
 
 impl Checkers {
-    /// Checks the metadata of `node`. Returns whether it has changed.
+    /// Checks the metadata of `node` after a step. Returns whether it has changed since the previous check.
     pub fn check_metadata(&mut self, node: u64, metadata: &Metadata) -> bool {
         if self.one_cluster.is_foreign(node) {
             return false;
         }
         let verdict = self.survivor_metadata.on_drained(node, metadata);
         self.record_verdict(verdict);
+        // Read this first, because `on_drained` marks the change as checked.
         let has_changed = self.metadata.has_unchecked_change(node);
         let verdict = self.metadata.on_drained(node, metadata);
         self.record_verdict(verdict);
@@ -35,17 +39,15 @@ impl Checkers {
         self.records.leader_epoch(node, partition)
     }
 
-    /// Records what `node` reported to a producer or consumer. It is checked when the node has returned all its
-    /// outputs.
+    /// Records a response of `node` to a producer or consumer. Most responses are checked once the node is drained.
     pub fn on_node_response(&mut self, node: u64, response: ClientResponse) {
         match response {
-            ClientResponse::End { partition, end, request_epoch }
-                if self.features.supports_latest_level(node) =>
-            {
-                self.record_verdict(self.records.check_end(node, partition, end, request_epoch));
+            ClientResponse::End { partition, end: end_offset, request_epoch } => {
+                // Earlier releases may report a stale end offset of a partition, so only the current one is checked.
+                if self.features.supports_latest_level(node) {
+                    self.record_verdict(self.records.check_end(node, partition, end_offset, request_epoch));
+                }
             }
-            // Earlier releases report an end before they know it.
-            ClientResponse::End { .. } => {}
             ClientResponse::Acknowledged { .. }
             | ClientResponse::Read { .. }
             | ClientResponse::Record { .. }
@@ -59,13 +61,13 @@ impl Checkers {
         }
     }
 
-    /// Checks what a producer or consumer received over the network.
+    /// Records a response that a producer or consumer has received over the network, from any node.
     pub fn on_client_response(&mut self, response: ClientResponse) {
         self.count_check(Rule::Records);
         self.records.on_client_response(response);
     }
 
-    /// Checks a report of a member of the consumer group.
+    /// Checks what a member of the consumer group reports about the records that were delivered to it.
     pub fn on_delivery(&mut self, delivery: Delivery) {
         let verdict = self.groups.on_delivery(delivery, &self.records);
         self.record_check(Rule::Groups, verdict);
@@ -76,13 +78,14 @@ impl Checkers {
         self.records.on_backup_start(self.commit_index());
     }
 
-    /// Checks a node that was restored from that backup.
+    /// Checks a node that was restored from the backup that began at [`Self::on_backup_start`].
     pub fn check_backup(&mut self, restored: &Restored) {
+        // The model of the log checks the topics in the backup later. Its records are checked here.
         self.claim_backup(restored);
-        self.record_check(
-            Rule::Survivor,
-            self.records.check_backup(restored, newest_metadata(&self.replayed_log, &self.metadata)),
-        );
+        let latest_metadata = newest_metadata(&self.replayed_log, &self.metadata);
+        let verdict = self.records.check_backup(restored, latest_metadata);
+        // The rule about the survivor of a forced recovery covers backups, too.
+        self.record_check(Rule::Survivor, verdict);
     }
 
     /// Checks the replicas of `node`, if it has any.
@@ -98,7 +101,7 @@ impl Checkers {
         }
     }
 
-    /// Records the deletions of `node`, in a step after which its replicas are not checked.
+    /// Tracks the log start offsets of the replicas of `node`. Call it after a step that skips [`Self::check_replicas`].
     pub fn record_deletions(&mut self, node: u64, replicas: Option<&Replicas>) {
         if !self.one_cluster.is_foreign(node)
             && let Some(replicas) = replicas
@@ -107,7 +110,7 @@ impl Checkers {
         }
     }
 
-    /// Checks the replicas of a node of an earlier release, which shows only these states.
+    /// Checks the replicas of a node of an earlier release, which exposes only a [`ReplicaState`] for each.
     pub fn check_old_replicas(&mut self, node: u64, replicas: &[(PartitionId, ReplicaState)]) {
         if !self.one_cluster.is_foreign(node) {
             let verdict = self.records.check_old_release(node, replicas);

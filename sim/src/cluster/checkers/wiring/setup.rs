@@ -31,7 +31,7 @@ impl Checkers {
         Checkers { ignored_rules, committed: Committed::new(initial_member_count), ..Checkers::default() }
     }
 
-    /// Creates the checkers for a scenario and an application.
+    /// Creates the checkers for a scenario and an application. They check all rules except `ignored_rules`.
     pub fn of(scenario: &Scenario, app: &impl Application, mut ignored_rules: BTreeSet<Rule>) -> Checkers {
         let shape = &scenario.shape;
         if shape.has_many_partitions() {
@@ -45,6 +45,7 @@ impl Checkers {
         checkers.recovery = Recovery::of(shape);
         checkers.records.retry_window = shape.retries_within();
         if !shape.has_many_partitions() {
+            // The log of a new cluster begins after the position `BIRTH`.
             checkers.model = Some(model::Model::new(shape.program, BIRTH.index));
         }
         checkers.service = Service::of(scenario);
@@ -53,45 +54,55 @@ impl Checkers {
         }
         checkers.disruption = Disruption::new(shape);
         checkers.features = Features::of(scenario, app);
-        let has_upgrade = shape.upgrade_at > 0;
-        if !has_upgrade && !checkers.features.checks_first_level() {
+        // A cluster without an upgrade must start at the latest feature level. An early fault prevents the check of that.
+        if !shape.has_upgrade() && !checkers.features.checks_first_level() {
             checkers.exempt(Exemption::EarlyFault);
         }
         let limits = shape.limits();
-        checkers.steps = Steps::new(limits.answer_bytes_per_turn, shape.offloads);
+        let has_executor_task = shape.offloads;
+        checkers.steps = Steps::new(limits.answer_bytes_per_turn, has_executor_task);
         checkers.state_machines = StateMachines::new(Duration::from_millis(shape.election_max));
         checkers.compaction = Compaction::new(limits.retained_bytes);
         checkers.cluster_time = ClusterTime::new(Duration::from_millis(shape.election_min));
-        if app.coordinates() && shape.uses_transactions() {
+        let has_key_value_store = app.coordinates();
+        if has_key_value_store && shape.uses_transactions() {
             checkers.coordination = Some(Coordination::new());
         }
         for window in &scenario.faults {
             if let Fault::Forgery { node } = window.fault {
                 checkers.forging_nodes.insert(node);
             }
-            checkers.expects_unreadable_state |= window.fault == Fault::UnreadableState;
+            if window.fault == Fault::UnreadableState {
+                checkers.expects_unreadable_state = true;
+            }
         }
         checkers
     }
 
     /// Creates the checkers for the nodes of an [application](crate::application) whose commands and records are unknown.
     ///
-    /// Such a run has no clock faults. The bounds of [`Rule::Efficiency`] and [`Rule::Resources`] depend on the workload, so they are off.
+    /// Such a run has no clock faults. The bounds of [`Rule::Efficiency`] and [`Rule::Resources`] depend on the workload, so
+    /// these rules are ignored.
     pub(crate) fn of_unknown_workload(shape: &Shape) -> Checkers {
+        let ignored_rules = BTreeSet::from([Rule::Efficiency, Rule::Resources]);
         let mut checkers = Checkers {
+            // These commands lack the tickets, or unique tags, that the simulator's own clients add.
             applied_commands: StateMachineSafety::without_tickets(),
             vote_promise_duration: vote_promise_duration(shape),
             disruption: Disruption::new(shape),
-            ..Checkers::new(shape.nodes, [Rule::Efficiency, Rule::Resources].into())
+            ..Checkers::new(shape.nodes, ignored_rules)
         };
         checkers.records.allows_duplicate_values = true;
         checkers
     }
 }
 
-/// Returns the shortest time for which a follower that has heard from its leader votes for no other node. Its clock may be fast.
+/// Returns the shortest real time for which a follower that has heard from its leader votes for no other node.
+///
+/// That is the shortest election timeout, as measured by the fastest clock that read leases allow.
 fn vote_promise_duration(shape: &Shape) -> Duration {
-    // The drift is in parts per million, which is nanoseconds per millisecond.
-    let nanos_per_millisecond = 1_000_000 - LEASE_DRIFT_PPM_MAX.unsigned_abs();
-    Duration::from_nanos(shape.election_min * nanos_per_millisecond)
+    // A drift of one part per million shortens each millisecond by one nanosecond.
+    let real_nanos_per_clock_milli = 1_000_000 - LEASE_DRIFT_PPM_MAX.unsigned_abs();
+    let election_min_ms = shape.election_min;
+    Duration::from_nanos(election_min_ms * real_nanos_per_clock_milli)
 }

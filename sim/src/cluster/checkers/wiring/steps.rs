@@ -1,4 +1,7 @@
 //! (Ours) Passes the state of Raft and SWIM after each step to the checkers.
+//!
+//! A *foreign* node belongs to a second cluster, and is not checked. `soft_state` and `indexes` are `None` while a node
+//! does not run Raft yet.
 
 use rivven_cluster::id::{LogIndex, Term};
 use rivven_cluster::partition::metadata::Delta;
@@ -24,8 +27,10 @@ impl Checkers {
             self.readiness.on_commit(indexes.commit, self.now);
         }
         if soft_state.role == Role::Leader {
+            // Leaderships are ordered by their terms.
             self.latest_leader = self.latest_leader.max(Leadership { term: soft_state.term, node });
-            if self.latest_leader.node != node {
+            let is_deposed = self.latest_leader.node != node;
+            if is_deposed {
                 self.readiness.record_deposed_leader(node, self.now);
             }
             self.health.record_contact(node, self.now);
@@ -42,6 +47,7 @@ impl Checkers {
         soft_state: Option<SoftState>,
         indexes: Option<Indexes>,
     ) {
+        // A reported divergence waits until now, because the check of a command in this step would describe it better.
         if let Some(description) = self.pending_divergence.take() {
             self.record_violation(Rule::StateMachineSafety, description);
         }
@@ -70,45 +76,15 @@ impl Checkers {
     }
 
     /// Passes an entry to the checkers when the first node has committed it.
-    fn on_commit(&mut self, at: Position) {
+    fn on_commit(&mut self, position: Position) {
         self.count_check(Rule::Committed);
-        if matches!(self.replayed_log.unapplied_content(at), Some(Content::Change(_))) {
-            self.health.members_changed_at = self.now;
-        }
-        if self.access.refuses_ownerless_session(
-            at.index,
-            self.replayed_log.unapplied_content(at),
-            self.feature_level(),
-        ) {
-            self.service.ownerless_session_refused_at = Some(self.now);
-        }
-        let verdict = self.access.on_commit(at.index, self.replayed_log.unapplied_content(at));
-        self.record_verdict(verdict);
-        if let Some(coordination) = &mut self.coordination {
-            let content = self.replayed_log.unapplied_content(at);
-            let level = self.replayed_log.feature_level();
-            coordination.on_commit(at.index, content, level);
-        }
-        let verdict = self.cluster_time.on_commit(
-            at,
-            self.replayed_log.unapplied_content(at),
-            self.replayed_log.feature_level(),
-        );
-        let measured_duration = self.now - self.cluster_time.measured_since;
-        let is_distorted = self.uneven_clocks.may_distort(measured_duration, self.now);
-        self.record_unless_excused(is_distorted, Exemption::UnevenClocks, verdict);
-        self.record_verdict(self.features.on_commit(
-            self.replayed_log.unapplied_content(at),
-            self.replayed_log.feature_level(),
-            self.replayed_log.state_machine_version(),
-            self.now,
-        ));
-        self.compaction.on_commit(at.index, self.replayed_log.unapplied_content(at));
-        let content = self.replayed_log.unapplied_content(at).cloned();
-        let verdict = self.replayed_log.on_commit(at);
+        // `None` if no disk has reported the entry as written.
+        let content = self.replayed_log.unapplied_content(position).cloned();
+        self.check_before_apply(position, content.as_ref());
+        let verdict = self.replayed_log.on_commit(position);
         self.record_verdict(verdict);
         if let Some(content) = content {
-            self.advance_model(Entry { at, content });
+            self.advance_model(Entry { at: position, content });
         }
         if let Some((command, cluster_state)) = self.replayed_log.take_metadata_command() {
             self.records.record_losses(&command.deltas);
@@ -126,6 +102,32 @@ impl Checkers {
         self.record_verdict(verdict);
     }
 
+    /// Passes a committed entry to the checkers that need the cluster state from before that entry.
+    fn check_before_apply(&mut self, position: Position, content: Option<&Content>) {
+        let feature_level = self.feature_level();
+        let is_membership_change = matches!(content, Some(Content::Change(_)));
+        if is_membership_change {
+            self.health.members_changed_at = self.now;
+        }
+        // A session has no owner if it was opened before the cluster had access control.
+        if self.access.refuses_ownerless_session(position.index, content, feature_level) {
+            self.service.ownerless_session_refused_at = Some(self.now);
+        }
+        let verdict = self.access.on_commit(position.index, content);
+        self.record_verdict(verdict);
+        if let Some(coordination) = &mut self.coordination {
+            coordination.on_commit(position.index, content, feature_level);
+        }
+        // The cluster's time may be wrong if a clock has jumped or drifted in the period that the verdict covers.
+        let verdict = self.cluster_time.on_commit(position, content, feature_level);
+        let checked_period = self.now - self.cluster_time.measured_since;
+        let has_clock_fault = self.uneven_clocks.may_distort(checked_period, self.now);
+        self.record_unless_excused(has_clock_fault, Exemption::UnevenClocks, verdict);
+        let version = self.replayed_log.state_machine_version();
+        self.record_verdict(self.features.on_commit(content, feature_level, version, self.now));
+        self.compaction.on_commit(position.index, content);
+    }
+
     /// Records committed changes of the metadata.
     fn on_metadata_change(&mut self, deltas: &[Delta]) {
         if !deltas.is_empty() {
@@ -136,29 +138,27 @@ impl Checkers {
         self.count_check_if(Rule::CompleteCopies, changes_partition);
     }
 
-    /// Checks the work of one step of `node`.
+    /// Checks that the work of one step of `node` is bounded. `effort` is the library's count of the items that it visited.
     pub fn check_effort(&mut self, node: u64, effort: u64) {
         self.record_verdict(resources::check_effort(node, effort));
     }
 
-    /// Checks the fencing token of a leader.
+    /// Checks the fencing token of a leader, which is its term. It must be unique, and durable.
     pub fn check_token(&mut self, node: u64, token: Term) {
         if !self.one_cluster.is_foreign(node) {
-            let verdict = self.fencing_tokens.check_token(node, token);
-            self.record_check(
-                Rule::FencingTokens,
-                verdict.and(self.durable_promises.check_token(node, token)),
-            );
+            let uniqueness_verdict = self.fencing_tokens.check_token(node, token);
+            let durability_verdict = self.durable_promises.check_token(node, token);
+            self.record_check(Rule::FencingTokens, uniqueness_verdict.and(durability_verdict));
         }
     }
 
-    /// Checks that `node` was not elected while another node still has a lease for reads. `leases` has the nodes with one,
-    /// and the terms of these leases.
+    /// Checks that `node` was not elected while another node still has a read lease. `leases` has the holder and the term of
+    /// each current lease.
     pub fn check_election_against_leases(&mut self, node: u64, term: Term, leases: &[(u64, Term)]) {
         if !self.one_cluster.is_foreign(node) {
-            let cluster_leases =
-                leases.iter().copied().filter(|(holder, _)| !self.one_cluster.is_foreign(*holder));
-            let verdict = read_leases::check_election(node, term, &cluster_leases.collect::<Vec<_>>());
+            let own_cluster_leases: Vec<(u64, Term)> =
+                leases.iter().copied().filter(|(holder, _)| !self.one_cluster.is_foreign(*holder)).collect();
+            let verdict = read_leases::check_election(node, term, &own_cluster_leases);
             self.record_verdict(verdict);
         }
     }

@@ -1,8 +1,11 @@
 //! (Ours) Passes the time, and the inputs and outputs of the nodes, to the checkers.
+//!
+//! A *foreign* node belongs to a second cluster. Only the rule against a split brain looks at it.
 
 use core::time::Duration;
 
 use rivven_cluster::access::ACCESS_CONTROL;
+use rivven_cluster::id::WriteId;
 use rivven_cluster::node::{Event, Halt, Input, Message, Output, Reply, WriteBatch};
 use rivven_cluster::partition::replicas::io;
 use rivven_cluster::raft::{Entry, Role, SoftState};
@@ -20,7 +23,7 @@ impl Checkers {
         self.set_time_without_ages(now_ns);
     }
 
-    /// Sets the simulated time for all rules but the one about the ages of records, which not every world can check.
+    /// Sets the simulated time for all rules except the one about retention by age, which only the pure world can check.
     pub fn set_time_without_ages(&mut self, now_ns: u64) {
         self.now = Duration::from_nanos(now_ns);
         if let Some(coordination) = &mut self.coordination {
@@ -31,8 +34,8 @@ impl Checkers {
     /// Records that the monotonic clock of a node jumps or drifts. Nodes check their wall clocks against it, so the
     /// ages of records can no longer be checked.
     pub fn on_uneven_clocks(&mut self) {
-        let has_records = self.records.stop_checking_ages();
-        if has_records {
+        let leaves_records_unchecked = self.records.stop_checking_ages();
+        if leaves_records_unchecked {
             self.exempt(Exemption::RecordAges);
         }
     }
@@ -57,9 +60,9 @@ impl Checkers {
         // Earlier releases have no access control, and serve removed nodes.
         if self.features.supports(node, ACCESS_CONTROL) {
             self.access.on_input(node, input);
-            let has_named_sender =
+            let has_named_principal =
                 input.announced_sender().is_some_and(|sender| sender.principal.name().is_some());
-            self.count_check_if(Rule::Access, has_named_sender);
+            self.count_check_if(Rule::Access, has_named_principal);
         }
         self.steps.on_input(node, input);
         self.compaction.on_input(node, input, self.now);
@@ -74,12 +77,18 @@ impl Checkers {
         if matches!(input, Input::SnapshotSaved) {
             self.durable_promises.on_snapshot_saved(node);
         }
-        let Input::Written(batch_id) = input else { return };
+        if let Input::Written(write_id) = input {
+            self.on_written(node, *write_id);
+        }
+    }
+
+    /// Records that the disk of `node` has finished a write.
+    fn on_written(&mut self, node: u64, write_id: WriteId) {
         self.gossip.on_written(node);
         self.stored_state.on_written(node);
         self.one_cluster.on_written(node);
         self.awaiting_first_write.remove(&node);
-        if let Some(batch) = self.durable_promises.on_written(node, *batch_id) {
+        if let Some(batch) = self.durable_promises.on_written(node, write_id) {
             self.on_batch_durable(node, &batch);
         }
     }
@@ -92,6 +101,7 @@ impl Checkers {
         let verdict = self.log_matching.on_written(node, batch);
         self.record_check(Rule::LogMatching, verdict);
         self.replayed_log.on_written(&batch.entries);
+        // `snapshot` replaces the whole log, and `compact` only the prefix that it covers.
         for snapshot in batch.snapshot.iter().chain(&batch.compact) {
             self.replayed_log.on_snapshot_saved(snapshot);
         }
@@ -109,6 +119,7 @@ impl Checkers {
         let verdict = self.features.on_receive(node, message);
         self.record_check(Rule::Features, verdict);
         if let Message::Raft(message) = message {
+            // Each Raft message could raise a false alarm, which `on_event` would report.
             self.count_check(Rule::Alarm);
             self.health.record_contact(node, self.now);
             self.read_leases.on_receive(node, message, self.now);
@@ -116,9 +127,10 @@ impl Checkers {
             self.vote_promises.on_receive(node, message, self.now);
             self.cluster_time.on_receive(node, message, self.now);
         }
-        let answers_catch_up_probe =
+        // A node that probes its readiness gets a stale commit index if a deposed leader answers.
+        let answers_readiness_probe =
             matches!(message, Message::ReadIndexAt { index: Some(_), .. }) && message.is_probe();
-        if answers_catch_up_probe && from != self.latest_leader.node {
+        if answers_readiness_probe && from != self.latest_leader.node {
             self.readiness.record_deposed_leader(node, self.now);
         }
     }
@@ -177,8 +189,8 @@ impl Checkers {
         self.record_verdict(verdict);
         self.record_verdict(resources::check_batch(node, batch));
         self.stored_state.on_write(node, batch);
-        self.poison_indexes
-            .extend(batch.entries.iter().filter(|entry| is_poison_pill(entry)).map(|entry| entry.at.index));
+        let poison_pills = batch.entries.iter().filter(|entry| is_poison_pill(entry));
+        self.poison_indexes.extend(poison_pills.map(|entry| entry.at.index));
         let verdict = self.formation.on_write(node, batch);
         self.record_verdict(verdict);
         let verdict = self.durable_promises.on_write(node, batch);
@@ -197,12 +209,14 @@ impl Checkers {
                 self.records.on_metadata_change(node, deltas);
             }
             Event::Standing(soft_state) => self.on_soft_state(node, *soft_state),
+            // A node may halt as removed only after its removal was committed.
             Event::Halted { reason: Halt::Removed }
                 if !self.removed_nodes().any(|removed| removed == node) =>
             {
                 let description = format!("node {node} stops as if it had been removed");
                 self.record_violation(Rule::Invariant, description);
             }
+            // Only the lost nodes of a forced recovery may be superseded, and those are foreign.
             Event::Halted { reason: Halt::Superseded(details) } => {
                 self.record_violation(
                     Rule::OneCluster,
@@ -216,23 +230,22 @@ impl Checkers {
                 self.count_check(Rule::Formation);
                 self.features.on_join(node);
             }
-            // A node has refused a message that no correct peer sends.
+            // A node has refused a message as invalid. That is correct only if a fault has forged the message.
             Event::Alarm { from, refusal } if !self.forging_nodes.contains(&from.value()) => {
                 let description = format!("node {node} refuses what node {from} says: {refusal:?}");
                 self.record_violation(Rule::Alarm, description);
             }
-            Event::Diverged(difference) => match self.divergence {
-                InjectedDivergence::Unreported | InjectedDivergence::Reported => {
-                    self.divergence = InjectedDivergence::Reported
+            Event::Diverged(difference) => {
+                if self.divergence == InjectedDivergence::None {
+                    self.pending_divergence = Some(format!("node {node} reports: {difference}"));
+                } else {
+                    self.divergence = InjectedDivergence::Reported;
                 }
-                InjectedDivergence::None => {
-                    self.pending_divergence = Some(format!("node {node} reports: {difference}"))
-                }
-            },
+            }
             // The workload causes this panic on purpose.
             Event::QueryPanicked { reason } if reason == ledger::PANIC_MESSAGE => {}
             Event::StateUnreadable { .. } if self.expects_unreadable_state => {}
-            event @ (Event::QueryPanicked { .. } | Event::StateUnreadable { .. }) => {
+            Event::QueryPanicked { .. } | Event::StateUnreadable { .. } => {
                 self.record_violation(
                     Rule::Invariant,
                     format!("the state machine of node {node} fails: {event:?}"),
@@ -260,8 +273,10 @@ impl Checkers {
     }
 }
 
-/// Checks whether an entry has the command that makes state machines fail.
+/// Returns whether an entry has the command that makes state machines fail.
 fn is_poison_pill(entry: &Entry) -> bool {
     let Some(content) = entry.command() else { return false };
+    // The poison pill is a get of the key `poison`, which is the last field of the encoded command.
+    // `command_in` rules out the entries that the library writes for itself.
     content.ends_with(b"poison") && command_in(content).is_some()
 }
