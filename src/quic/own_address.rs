@@ -1,15 +1,18 @@
 //! Derives the address that a node advertises if it listens on a wildcard.
 //!
-//! Normally, it is the source address of this host's routes to the peers. If the routes do not point to one address, a member
-//! keeps the address that its cluster knows, and a new node takes the only address of its host. The first of several containers
-//! depends on that, because the names of its peers do not resolve yet.
+//! Normally, it is the source address of this host's routes to the peers. If the routes do not agree on one address:
 //!
-//! If the address that the cluster knows is on an interface that is down, the derivation fails. It sends nothing to the peers.
+//! - A member keeps its *known address*, under which its cluster lists it.
+//! - A new node takes the only address of its host. The first of several containers to start depends on this rule, because
+//!   the names of its peers do not resolve yet.
+//!
+//! The derivation fails if the known address is on an interface that is down. It sends no packet to the peers.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 
 use crate::base::id::PeerName;
+use crate::quic::connection::socket::EPHEMERAL_PORT;
 
 /// The reason why no address can be derived.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -36,22 +39,14 @@ fn join_addresses(addresses: &BTreeSet<IpAddr>) -> String {
 
 /// Returns the address at which the peers reach a socket on the wildcard `bind_address`. This blocks for DNS lookups.
 ///
-/// `member_addresses` are the addresses in the node's cluster, if it has one.
+/// `member_addresses` are those of all members of the node's cluster, including its own. A new node has none.
 pub(crate) fn derive<'a>(
     bind_address: SocketAddr,
     peers: impl IntoIterator<Item = &'a PeerName>,
     member_addresses: &[SocketAddr],
 ) -> Result<SocketAddr, NoOwnAddress> {
+    // An IPv6 wildcard accepts both address families.
     let accepts_family_of = |ip: &IpAddr| bind_address.is_ipv6() || ip.is_ipv4();
-    let route_sources = |peer: &PeerName| {
-        let mut addresses = resolve(peer);
-        // Many systems map their own name to a loopback address.
-        addresses.retain(|address| peer.is_local() || !address.ip().is_loopback());
-        if addresses.is_empty() {
-            return None;
-        }
-        Some(addresses.into_iter().filter_map(route_source_ip).filter(accepts_family_of).collect())
-    };
     let all_interfaces = if_addrs::get_if_addrs().unwrap_or_default();
     let mut up_ips = BTreeSet::new();
     let mut down_ips = BTreeSet::new();
@@ -62,8 +57,19 @@ pub(crate) fn derive<'a>(
             down_ips.insert(interface.ip());
         }
     }
+    let mut sources_by_peer = Vec::new();
+    for peer in peers {
+        let mut addresses = resolve(peer);
+        if !peer.is_local() {
+            // Many hosts map their own name to a loopback address, which only a peer such as `localhost` really means.
+            addresses.retain(|address| !address.ip().is_loopback());
+        }
+        let is_resolved = !addresses.is_empty();
+        let sources = addresses.into_iter().filter_map(route_source_ip).filter(accepts_family_of).collect();
+        sources_by_peer.push(is_resolved.then_some(sources));
+    }
     let host = HostAddresses {
-        sources_by_peer: peers.into_iter().map(route_sources).collect(),
+        sources_by_peer,
         up_ips,
         down_ips,
         member_ips: member_addresses
@@ -78,6 +84,7 @@ pub(crate) fn derive<'a>(
 /// Returns whether every address of a name leads to the socket on the wildcard `bind_address`. This blocks for a DNS lookup.
 #[cfg(feature = "config-base")]
 pub(crate) fn is_own(name: &PeerName, bind_address: SocketAddr) -> bool {
+    // The route to an address of this host has that same address as its source.
     let is_on_this_host =
         |address: &SocketAddr| address.ip().is_loopback() || route_source_ip(*address) == Some(address.ip());
     let addresses = resolve(name);
@@ -93,8 +100,8 @@ fn resolve(name: &PeerName) -> Vec<SocketAddr> {
 /// Returns the source address of the route to a peer. Connecting a UDP socket sends nothing.
 fn route_source_ip(peer: SocketAddr) -> Option<IpAddr> {
     let wildcard: IpAddr =
-        if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { std::net::Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((wildcard, 0)).ok()?;
+        if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((wildcard, EPHEMERAL_PORT)).ok()?;
     socket.connect(peer).ok()?;
     Some(socket.local_addr().ok()?.ip().to_canonical())
 }
@@ -102,6 +109,7 @@ fn route_source_ip(peer: SocketAddr) -> Option<IpAddr> {
 /// What a host knows about its addresses.
 struct HostAddresses {
     /// For each peer, the source addresses of the routes to it, or `None` if its name does not resolve.
+    /// The set is empty if the name resolves, but this host has no route.
     sources_by_peer: Vec<Option<BTreeSet<IpAddr>>>,
     /// The addresses of the interfaces that are up.
     up_ips: BTreeSet<IpAddr>,
@@ -112,11 +120,12 @@ struct HostAddresses {
 }
 
 impl HostAddresses {
-    /// Chooses the address to advertise. Prefers IPv4 if both versions would do.
+    /// Chooses the address to advertise. Prefers IPv4 if both address families have a candidate.
     fn choose(&self) -> Result<IpAddr, NoOwnAddress> {
         let usable_up_ips = self.usable_among(&self.up_ips);
-        let ip_known_to_cluster = sole_ip(&usable_up_ips.intersection(&self.member_ips).copied().collect());
-        if ip_known_to_cluster.is_none()
+        let own_member_ips = usable_up_ips.intersection(&self.member_ips).copied().collect();
+        let known_ip = sole_ip(&own_member_ips);
+        if known_ip.is_none()
             && let Some(down_ip) = self.down_ips.intersection(&self.member_ips).next()
         {
             return Err(NoOwnAddress::InterfaceDown(*down_ip));
@@ -126,17 +135,19 @@ impl HostAddresses {
             .map(|sources| self.usable_among(sources))
             .filter(|sources| !sources.is_empty())
             .collect();
-        let common_sources =
-            usable_sources_by_peer.iter().cloned().reduce(|common, sources| &common & &sources);
+        let common_sources = usable_sources_by_peer
+            .iter()
+            .cloned()
+            .reduce(|common, sources| common.intersection(&sources).copied().collect());
         let Some(common_sources) = common_sources else {
             // No peer has a route from a usable address.
-            return match ip_known_to_cluster {
+            return match known_ip {
                 Some(known_ip) => Ok(known_ip),
                 None => self.choose_without_routes(&usable_up_ips),
             };
         };
         let routed_ip = sole_ip(&common_sources);
-        let Some(known_ip) = ip_known_to_cluster else {
+        let Some(known_ip) = known_ip else {
             return routed_ip.ok_or_else(|| {
                 NoOwnAddress::SeveralRoutes(usable_sources_by_peer.into_iter().flatten().collect())
             });
@@ -155,10 +166,11 @@ impl HostAddresses {
 
     /// Chooses among the usable addresses of this host, when neither a route nor the cluster points to one.
     fn choose_without_routes(&self, usable_up_ips: &BTreeSet<IpAddr>) -> Result<IpAddr, NoOwnAddress> {
-        if self.sources_of_resolved_peers().any(BTreeSet::is_empty) {
+        let has_unroutable_peer = self.sources_of_resolved_peers().any(BTreeSet::is_empty);
+        if has_unroutable_peer {
             return Err(NoOwnAddress::NoRoute);
         }
-        // Only the single member of a cluster may change its address without a route to confirm it.
+        // A member may change its address without a route to confirm it only if its cluster has no other member.
         if self.member_ips.len() > 1 {
             return Err(NoOwnAddress::KnownAddressMissing);
         }
@@ -168,7 +180,8 @@ impl HostAddresses {
         let mut candidates = usable_up_ips.clone();
         let has_peers = !self.sources_by_peer.is_empty();
         if has_peers {
-            // The names of the peers may fail to resolve because the link to them is down.
+            // The names of the peers may fail to resolve because the right interface is down. So an interface that is down
+            // also makes the choice ambiguous.
             candidates.extend(self.usable_among(&self.down_ips));
         }
         match sole_ip(&candidates) {
@@ -184,10 +197,12 @@ impl HostAddresses {
 
     /// Returns those of `ips` that the peers could dial.
     fn usable_among(&self, ips: &BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
-        let is_usable = |ip: &IpAddr| match ip {
-            _ if ip.is_loopback() => self.are_all_peers_local(),
-            IpAddr::V4(ip) => !ip.is_unspecified(),
-            IpAddr::V6(ip) => !ip.is_unspecified() && !ip.is_unicast_link_local(),
+        let is_usable = |ip: &IpAddr| {
+            if ip.is_loopback() {
+                return self.are_all_peers_local();
+            }
+            let is_ipv6_link_local = matches!(ip, IpAddr::V6(ipv6) if ipv6.is_unicast_link_local());
+            !ip.is_unspecified() && !is_ipv6_link_local
         };
         ips.iter().copied().filter(is_usable).collect()
     }
@@ -204,8 +219,8 @@ impl HostAddresses {
 fn sole_ip(addresses: &BTreeSet<IpAddr>) -> Option<IpAddr> {
     // IPv4 sorts before IPv6.
     let first = addresses.first()?;
-    let same_version = addresses.iter().filter(|ip| ip.is_ipv4() == first.is_ipv4());
-    (same_version.count() == 1).then_some(*first)
+    let same_family_count = addresses.iter().filter(|ip| ip.is_ipv4() == first.is_ipv4()).count();
+    (same_family_count == 1).then_some(*first)
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
-//! Released names of types and methods that have been renamed. They keep compiling, and are hidden from the
-//! documentation.
+//! Deprecated aliases for the former names of types and methods, so that code for earlier releases keeps compiling.
+//!
+//! Each one only forwards to the current name, and is hidden from the documentation.
 
 use core::time::Duration;
 

@@ -11,7 +11,9 @@ use crate::base::primitives::lock;
 
 /// A value that all clones share.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Signal<T>(Arc<Shared<T>>);
+pub(super) struct Signal<T> {
+    shared: Arc<Shared<T>>,
+}
 
 #[derive(Debug, Default)]
 struct Shared<T> {
@@ -21,22 +23,23 @@ struct Shared<T> {
 
 impl<T: Clone> Signal<T> {
     pub(super) fn new(value: T) -> Signal<T> {
-        Signal(Arc::new(Shared { value: Mutex::new(value), changed: Notify::new() }))
+        Signal { shared: Arc::new(Shared { value: Mutex::new(value), changed: Notify::new() }) }
     }
 
     pub(super) fn get(&self) -> T {
-        lock(&self.0.value).clone()
+        lock(&self.shared.value).clone()
     }
 
     pub(super) fn set(&self, value: T) {
-        *lock(&self.0.value) = value;
-        self.0.changed.notify_waiters();
+        *lock(&self.shared.value) = value;
+        self.shared.changed.notify_waiters();
     }
 
-    /// Waits until `extract` returns `Some` for the current value, and returns its content.
+    /// Waits until `extract` returns `Some` for the current value, and returns what it has extracted.
     pub(super) async fn wait_for<U>(&self, mut extract: impl FnMut(T) -> Option<U>) -> U {
         loop {
-            let next_change = self.0.changed.notified();
+            // Subscribe before reading the value, so that no change in between is missed.
+            let next_change = self.shared.changed.notified();
             match extract(self.get()) {
                 Some(output) => return output,
                 None => next_change.await,
@@ -56,7 +59,7 @@ impl<T: Clone> Signal<T> {
 }
 
 impl Signal<bool> {
-    /// Waits until the value is `true`.
+    /// Waits until the signal is *raised*, which means that its value is `true`.
     pub(super) async fn raised(&self) {
         self.wait_until(|is_raised| is_raised).await;
     }
@@ -65,6 +68,7 @@ impl Signal<bool> {
 /// Sets a [`Signal`] when it is dropped.
 pub(super) struct SetOnDrop<T: Clone> {
     pub(super) signal: Signal<T>,
+    /// The value that the drop sets. The owner of the guard may replace it until then.
     pub(super) value: T,
 }
 

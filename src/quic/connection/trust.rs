@@ -85,7 +85,7 @@ impl TrustStore {
         connection: &Connection,
     ) -> Result<TrustedPeer, CloseReason> {
         let chain = peer_chain(connection)?;
-        let (_identity, sender) = holder_of(&chain[0])?;
+        let sender = holder_of(&chain[0])?.sender;
         let authorities = Arc::clone(&lock(&self.state).authorities);
         let valid_until_unix_secs = earliest_expiry(&chain).min(earliest_expiry(&authorities));
         // The handshake may have used any earlier revision of the authorities, so assume the oldest. `revalidate` then
@@ -110,8 +110,8 @@ fn earliest_expiry(certificates: &[CertificateDer<'_>]) -> u64 {
 /// Returns the principal and the certificate ID of a peer, whether it is trusted or not.
 pub(in crate::quic) fn sender_of(connection: &Connection) -> Option<Sender> {
     let chain = peer_chain(connection).ok()?;
-    let (_identity, sender) = holder_of(&chain[0]).ok()?;
-    Some(sender)
+    let holder = holder_of(&chain[0]).ok()?;
+    Some(holder.sender)
 }
 
 /// The peer of an open connection.

@@ -146,8 +146,8 @@ fn audit_outcome(audit_log: &AuditLog, remote_address: SocketAddr, outcome: &Joi
         JoinOutcome::Welcome(welcome) => {
             let mut message = format!("admitted as node {}", welcome.node);
             if let Some(node_certificate) = welcome.chain().next()
-                && let Ok((_identity, holder)) = holder_of(&node_certificate.into())
-                && let Some(certificate_id) = holder.certificate
+                && let Ok(holder) = holder_of(&node_certificate.into())
+                && let Some(certificate_id) = holder.sender.certificate
             {
                 message += &format!(", with certificate {certificate_id}");
             }

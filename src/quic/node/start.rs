@@ -1,7 +1,7 @@
 //! Starts a [`RaftNode`] and its client.
 //!
-//! A start reads the log and calls the state machine, so all of it runs where blocking is allowed. A start that fails also
-//! drops the state machine there.
+//! Startup reads the log and calls the state machine, so all of it runs on a thread that may block. If startup fails, that
+//! thread also drops the state machine.
 
 use std::io;
 use std::net::SocketAddr;
@@ -65,9 +65,10 @@ impl RaftNodeBuilder {
         RaftNodeBuilder { bind_address: Some(address), ..self }
     }
 
-    /// Sizes the caches and queues of the node for a budget. The default is 1 GiB.
+    /// Sizes the caches and queues of the node for a memory budget. The default is 1 GiB.
     ///
-    /// This replaces the sizes in `partitioning` and `recorder`, as [`NodeBuilder::with_memory`] lists them.
+    /// This overrides the sizes in [`RaftConfig::partitioning`] and [`RaftConfig::recorder`].
+    /// [`NodeBuilder::with_memory`] lists the affected settings.
     pub fn memory(self, budget: MemoryBudget) -> RaftNodeBuilder {
         RaftNodeBuilder { memory_budget: Some(budget), ..self }
     }
@@ -84,22 +85,19 @@ impl RaftNodeBuilder {
         self.start_boxed(BoxedMachine::new(state_machine)).await
     }
 
+    // Not generic and not inlined, so that the startup code is compiled in this crate only.
     #[inline(never)]
     fn start_boxed(self, state_machine: BoxedMachine) -> BoxFuture<Result<RaftNode, RaftNodeError>> {
         let start_node = move || {
-            // Only a node whose certificate is from the development CA can issue an operator certificate.
+            // A node without configured credentials uses the development CA, which can also issue an operator certificate.
             let operator_source = match self.config.credentials {
                 Some(_) => OperatorSource::None,
                 None => OperatorSource::Development,
             };
             let (settings, temp_dir) = self.config.into_settings(self.bind_address, self.memory_budget)?;
             let ignore_events = OnEvent(|_| ());
-            RaftNode::launch(
-                settings,
-                operator_source,
-                temp_dir.map(Arc::new),
-                Box::new((state_machine, ignore_events)),
-            )
+            let embedded = Box::new((state_machine, ignore_events));
+            RaftNode::launch(settings, operator_source, temp_dir.map(Arc::new), embedded)
         };
         Box::pin(async { spawn_blocking(start_node).await.map_err(|_| RaftNodeError::Cancelled)? })
     }
@@ -109,7 +107,7 @@ impl RaftNode {
     /// Starts a node with the built-in [key-value store](KeyValue).
     ///
     /// This returns as soon as the node is running, without waiting for a leader. A new cluster bootstraps when all
-    /// founding nodes are running. Use [`wait_ready`](Self::wait_ready) to wait for that.
+    /// initial voters are running. Use [`wait_ready`](Self::wait_ready) to wait for that.
     ///
     /// # Errors
     ///
@@ -121,8 +119,8 @@ impl RaftNode {
 
     /// Starts a node with your own state machine.
     ///
-    /// All nodes of a cluster must run the same state machine. They verify this if it has a
-    /// [name](StateMachine::rules).
+    /// All nodes of a cluster must run the same state machine. They verify this if the state machine reports its name
+    /// through [`StateMachine::rules`].
     ///
     /// Pass a [`Replicated`](crate::Replicated) state wrapped in [`Typed`](crate::Typed), and use it through
     /// [`Client::typed`]. For a [`StateMachine`] that works on bytes, use [`Client::propose`] and [`Client::query`].
@@ -140,13 +138,13 @@ impl RaftNode {
         RaftNode::builder(config).start(state_machine).await
     }
 
-    /// Starts a node like [`with_state_machine`](Self::with_state_machine), with caches and queues that are sized for a budget.
+    /// Starts a node like [`with_state_machine`](Self::with_state_machine), within a memory budget.
     ///
-    /// The other constructors size them as a budget of 1 GiB does.
+    /// The budget sizes the node's caches and queues. The other constructors use the sizes for 1 GiB.
     ///
     /// # Errors
     ///
-    /// The same as for [`new`](Self::new).
+    /// Fails like [`RaftNode::new`].
     pub async fn with_memory<S>(
         config: RaftConfig,
         state_machine: S,
@@ -164,6 +162,8 @@ impl RaftNode {
     }
 
     /// Starts a node and its client. This blocks.
+    ///
+    /// `embedded` holds the application's state machine and observer. The node keeps `temp_dir` alive until it stops.
     pub(crate) fn launch(
         settings: NodeSettings,
         operator_source: OperatorSource,
@@ -184,7 +184,7 @@ impl RaftNode {
         )
     }
 
-    /// Starts a node in the simulator, which supplies its sockets, disk and clock, and spawns its driver.
+    /// Starts a node in the simulator, which supplies its sockets, disk and clock in `parts`, and spawns its driver.
     ///
     /// `open_socket` opens the sockets of the node's clients. The node serves join requests.
     ///
@@ -215,8 +215,9 @@ impl RaftNode {
         let embedded = Box::new((state_machine, observer));
         let start_node = |settings: NodeSettings, owner_resources| {
             let node_id = settings.config.id;
+            let parts_with_workers = parts.convert(|disk| DiskWorkers::new(disk, node_id));
             settings.launch(
-                parts.convert(|disk| DiskWorkers::new(disk, node_id)),
+                parts_with_workers,
                 // The simulated workers have no threads to start.
                 |workers, _node| Ok(workers),
                 Box::new(spawn_driver),
@@ -224,12 +225,9 @@ impl RaftNode {
                 embedded,
             )
         };
-        RaftNode::assemble(
-            settings,
-            OperatorSource::Supplied(Box::new(operator_credentials)),
-            None,
-            Box::new(start_node),
-        )
+        let operator_source = OperatorSource::Supplied(Box::new(operator_credentials));
+        let temp_dir = None;
+        RaftNode::assemble(settings, operator_source, temp_dir, Box::new(start_node))
     }
 
     /// Opens the client of a node, lets `start_node` start the node, and connects the two.
@@ -255,9 +253,11 @@ impl RaftNode {
             }
             None => (None, None),
         };
+        // The `RaftNode` owns the sender. Dropping it stops the driver.
         let (owner_guard, owner_dropped) = oneshot::channel();
         let (reachability_tracker, reachability) = reachability::channel();
         let lineage_notifier = LineageNotifier(settings.lineage_sender.take());
+        // These publish the metrics, the reachable members and the cluster's ID. Nested pairs form one observer.
         let observers = Some((Meter::default(), (reachability_tracker, lineage_notifier)));
         let owner_resources = OwnerResources {
             owner_dropped: Some(owner_dropped),
@@ -266,8 +266,9 @@ impl RaftNode {
             observers,
             disk_usage_sampler: None,
         };
-        let RunningNode { handle, watched, task, renewal: certificate_reloader, recorder } =
+        let RunningNode { handle, watched, task: driver_task, renewal: certificate_reloader, recorder } =
             start_node(settings, owner_resources)?;
+        // From now on, the client prefers this node, and a certificate reload covers both.
         client.attach(own_address, handle.clone());
         certificate_reloader.include_client(client.certificate_reloader());
         let clients = Arc::new(Clients::new(client, client_config, bind_ip, open_socket, operator_source));
@@ -282,7 +283,7 @@ impl RaftNode {
             reachability,
             certificate_reloader,
             recorder,
-            termination: Arc::new(Termination::new(task, background_tasks)),
+            termination: Arc::new(Termination::new(driver_task, background_tasks)),
             owner_guard: Arc::new(Mutex::new(Some(owner_guard))),
         })
     }

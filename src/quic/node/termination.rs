@@ -1,7 +1,7 @@
-//! What has to end before a [`RaftNode`](crate::RaftNode) counts as stopped.
+//! Waits until a [`RaftNode`](crate::RaftNode) has stopped completely: its driver, its background tasks and its services.
 //!
-//! The work runs in tasks on the node's runtime, so it depends on no caller: a waiter may be dropped, may no longer be polled,
-//! or may be on a runtime that ends.
+//! The cleanup runs in tasks on the node's runtime, so it finishes even if the future that waits for it is dropped, is no
+//! longer polled, or belongs to a runtime that shuts down.
 
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -15,23 +15,25 @@ use crate::quic::signal::Signal;
 use crate::quic::task::boxed;
 use crate::quic::{BoxFuture, RaftNodeError};
 
+/// Tracks the shutdown of one node, for any number of waiters.
 pub(super) struct Termination {
     runtime: Handle,
-    /// `None` from the first call of [`wait`](Self::wait).
+    /// The first call of [`wait`](Self::wait) moves these into the task that joins them.
     components: Mutex<Option<Components>>,
-    /// Result of the driver. It stays empty if a task was cancelled.
+    /// Stays empty if the driver panicked, or if it or the joining task was cancelled.
     driver_result: Arc<OnceLock<Result<(), DriverError>>>,
-    /// Whether all [`Components`] have ended.
+    /// Becomes `true` when all [`Components`] have stopped.
     components_stopped: Signal<bool>,
-    /// Whether the graceful shutdown is complete. The cell is empty until one begins.
+    /// Empty until a graceful shutdown begins. Its signal becomes `true` when that shutdown is complete.
     graceful_shutdown_done: OnceLock<Signal<bool>>,
 }
 
+/// Everything that has to stop before the node counts as stopped.
 struct Components {
     driver: DriverJoinHandle,
-    /// Tasks that end with the node.
+    /// These are aborted when the driver has stopped.
     background_tasks: JoinSet<()>,
-    /// Ends a service outside of the runtime, when it is polled or dropped.
+    /// Stops a service that runs outside of the runtime, such as the metrics endpoint. Dropping the future stops it, too.
     service_shutdown: Option<BoxFuture<()>>,
 }
 
@@ -63,19 +65,19 @@ impl Termination {
         }
     }
 
-    /// Runs the work of a graceful shutdown, unless one has begun.
-    pub(super) fn begin_graceful_shutdown<F: Future<Output = ()> + Send + 'static>(
-        &self,
-        work: impl FnOnce() -> F,
-    ) {
+    /// Spawns the future that `make_shutdown` returns. Does nothing if a graceful shutdown has already begun.
+    pub(super) fn begin_graceful_shutdown<F>(&self, make_shutdown: impl FnOnce() -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
         self.graceful_shutdown_done.get_or_init(|| {
-            let graceful_shutdown_done = Signal::new(false);
-            self.spawn_and_signal(work(), &graceful_shutdown_done);
-            graceful_shutdown_done
+            let done_signal = Signal::new(false);
+            self.spawn_and_signal(make_shutdown(), &done_signal);
+            done_signal
         });
     }
 
-    /// Waits for the driver and for all the rest. This is cancel safe.
+    /// Waits for all components and for any graceful shutdown, and returns the driver's result. This is cancel safe.
     pub(super) async fn wait(&self) -> Result<(), RaftNodeError> {
         let components = lock(&self.components).take();
         if let Some(components) = components {
@@ -91,7 +93,7 @@ impl Termination {
         }
     }
 
-    /// Spawns `work`, and raises `done_signal` when it has ended or was cancelled.
+    /// Spawns `work`, and sets `done_signal` to `true` when it has ended or was cancelled.
     fn spawn_and_signal(&self, work: impl Future<Output = ()> + Send + 'static, done_signal: &Signal<bool>) {
         let done_guard = done_signal.set_on_drop(true);
         self.runtime.spawn(boxed(async move {
@@ -102,10 +104,10 @@ impl Termination {
 }
 
 impl Components {
-    /// Waits for the driver and stores its result. Then ends the other tasks and the service.
-    async fn join(mut self, result: Arc<OnceLock<Result<(), DriverError>>>) {
+    /// Waits for the driver and stores its result. Then stops the background tasks and the service.
+    async fn join(mut self, result_slot: Arc<OnceLock<Result<(), DriverError>>>) {
         if let Ok(driver_result) = self.driver.await {
-            result.get_or_init(|| driver_result);
+            result_slot.get_or_init(|| driver_result);
         }
         self.background_tasks.shutdown().await;
         if let Some(service_shutdown) = self.service_shutdown {

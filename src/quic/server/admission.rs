@@ -5,11 +5,12 @@
 //! tracked addresses is limited, so an attacker that connects a thousand times a second fills neither the log nor the
 //! memory.
 //!
-//! When half of the allowed handshakes are in progress, a new peer first has to prove that it owns its address (RFC
-//! 9000 §8.1.2). So a sender with forged addresses never occupies the other half. It costs an honest peer one round
-//! trip.
+//! When half of the allowed handshakes are in progress, a new peer first has to prove that it owns its address (address
+//! validation, RFC 9000 §8.1.2). So a sender with forged addresses never occupies the other half. Validation costs an
+//! honest peer one round trip.
 //!
-//! After a burst of 20 failures, an address is limited to ten connection attempts per second.
+//! A *failure* is a rejection that the peer has caused from a validated address. After a burst of 20 failures, an address is
+//! limited to ten connection attempts per second.
 
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -33,8 +34,8 @@ use crate::quic::connection::timeouts::IDLE_TIMEOUT;
 
 /// Maximum duration of a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum time that a peer waits until its handshake may begin. quinn abandons a handshake that has waited for the
-/// idle timeout, which would count as a failure of the peer.
+/// Maximum time that a peer waits for a handshake permit. It ends shortly before the idle timeout, at which quinn would
+/// abandon the handshake with an error that counts as a failure of the peer.
 const PERMIT_TIMEOUT: Duration = IDLE_TIMEOUT.saturating_sub(Duration::from_millis(500));
 /// Number of failures that an unfinished handshake counts as. It occupies a permit for the whole timeout, so it costs
 /// more than a failed one.
@@ -46,6 +47,9 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const LOG_THROTTLES_MAX: usize = 1024;
 /// Placeholder for all addresses that are not tracked individually.
 const OTHER_ADDRESSES: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+/// QUIC error codes with which a peer closes a connection that it no longer needs (RFC 9000 §20.1).
+const NO_ERROR: u64 = 0;
+const APPLICATION_ERROR: u64 = 0xc;
 
 /// Admits or rejects new connections.
 pub(in crate::quic) struct Admission {
@@ -60,7 +64,7 @@ pub(in crate::quic) struct Admission {
 
 /// The reason why an incoming connection was not established. It is already counted and logged.
 pub(in crate::quic) enum HandshakeFailure {
-    /// The certificate of this holder has expired.
+    /// The peer's certificate has expired. Contains the holder that the certificate names.
     Expired(Sender),
     /// Any other failure or refusal.
     Other,
@@ -75,7 +79,7 @@ struct LogThrottle {
 
 impl Admission {
     pub(in crate::quic) fn new(handshakes_max: usize) -> Admission {
-        // Prometheus would miss the first event of a counter that appears with it.
+        // Export each counter as 0 first, or Prometheus would miss its first increment.
         for cause in RejectionCause::ALL {
             metrics::counter!("rivven_turned_away_total", "reason" => cause.metric_label()).increment(0);
         }
@@ -89,12 +93,14 @@ impl Admission {
 
     /// Carries out the handshake of an incoming connection; returns `None` if it fails.
     pub(in crate::quic) async fn complete_handshake(&self, incoming: Incoming) -> Option<Connection> {
-        self.complete_handshake_with(incoming, |_| None).await.ok()
+        let use_endpoint_config = |_expired_holder_slot| None;
+        self.complete_handshake_with(incoming, use_endpoint_config).await.ok()
     }
 
-    /// Carries out a handshake with the configuration that `make_config` returns, or with that of the endpoint for `None`.
+    /// Carries out a handshake with the configuration that `make_config` returns. If it returns `None`, the endpoint's
+    /// configuration applies.
     ///
-    /// `make_config` gets a slot in which its verifier can store the holder of an expired certificate.
+    /// `make_config` gets a slot in which the certificate verifier can store the holder of an expired certificate.
     pub(in crate::quic) async fn complete_handshake_with(
         &self,
         incoming: Incoming,
@@ -135,18 +141,25 @@ impl Admission {
             return Err(HandshakeFailure::Other);
         };
         let expired_holder_slot = ExpiredHolderSlot::default();
-        let connecting = match make_config(Arc::clone(&expired_holder_slot)) {
+        let accept_result = match make_config(Arc::clone(&expired_holder_slot)) {
             Some(config) => incoming.accept_with(config),
             None => incoming.accept(),
         };
-        let error = match timeout(HANDSHAKE_TIMEOUT, async { connecting?.await }).await {
+        let handshake = async {
+            let connecting = accept_result?;
+            connecting.await
+        };
+        let error = match timeout(HANDSHAKE_TIMEOUT, handshake).await {
             Ok(Ok(connection)) => return Ok(connection),
             Ok(Err(error)) => error,
             Err(_elapsed) => ConnectionError::TimedOut,
         };
         let expired_holder = expired_holder_slot.get().copied();
         self.on_failed_handshake(from, is_address_validated, &error, expired_holder);
-        Err(expired_holder.map_or(HandshakeFailure::Other, HandshakeFailure::Expired))
+        match expired_holder {
+            Some(holder) => Err(HandshakeFailure::Expired(holder)),
+            None => Err(HandshakeFailure::Other),
+        }
     }
 
     /// Logs a failed handshake, and counts it against the peer's address if the peer is at fault and owns that address.
@@ -159,7 +172,7 @@ impl Admission {
     ) {
         if matches!(error, ConnectionError::TimedOut) {
             if is_address_validated {
-                self.record_failures(from.ip(), STALLED_HANDSHAKE_WEIGHT);
+                self.record_weighted_failure(from.ip(), STALLED_HANDSHAKE_WEIGHT);
             }
             self.report_rejection(
                 from,
@@ -172,35 +185,43 @@ impl Admission {
             tracing::debug!(%from, "the peer aborted its handshake: {error}");
             return;
         }
-        // An expired client counts as no failure, so that it cannot lock out the others on its host. A node's certificate
-        // gets no such exception, because anyone who dials the node receives it and can present it.
+        // The expired certificate of a client or an operator counts as no failure, so that it cannot lock out the other peers
+        // on its host. A node's certificate gets no such exception, because anyone who dials the node receives it and can
+        // present it.
         let is_expired_client =
-            expired_holder.is_some_and(|peer| !matches!(peer.principal.role(), Caller::Node(_)));
+            expired_holder.is_some_and(|holder| !matches!(holder.principal.role(), Caller::Node(_)));
         if is_expired_client {
+            // The server writes the audit event, with the name of the holder.
             self.report_without_audit(from, RejectionCause::Expired, error);
             return;
         }
         let cause = RejectionCause::of(error);
-        // A client sends its certificate in its second flight. So a peer that is rejected for its
-        // certificate, or for having none, has received our answer to the first, and owns its address.
+        // A TLS client sends its certificate only after it has received the server's handshake messages. So a peer that is
+        // rejected for its certificate, or for having none, has proved that it owns its address.
         let is_certificate_rejected =
             matches!(error, ConnectionError::TransportError(_)) && cause.is_certificate_error();
         if is_certificate_rejected || is_address_validated {
-            self.record_failures(from.ip(), 1);
+            self.record_failure(from.ip());
         }
         self.report_rejection(from, cause, error);
     }
 
-    /// Records `count` failures for an address that the peer has proved to own.
-    pub(in crate::quic) fn record_failures(&self, ip: IpAddr, count: u32) {
+    /// Counts a failure against the rate limit of `ip`. The peer must have proved that it owns this address.
+    pub(in crate::quic) fn record_failure(&self, ip: IpAddr) {
+        self.record_weighted_failure(ip, 1);
+    }
+
+    /// Like [`record_failure`](Self::record_failure), for a failure that counts `weight` times.
+    fn record_weighted_failure(&self, ip: IpAddr, weight: u32) {
         let now = Instant::now();
-        for _ in 0..count {
+        for _ in 0..weight {
             lock(&self.failure_limiter).record_failure(ip, now);
         }
     }
 
-    /// Counts a rejected connection, and logs it unless the same address and reason were logged within the last
-    /// minute.
+    /// Reports a rejected connection in the metric and, at most once a minute for each address and reason, in the log.
+    ///
+    /// A logged certificate error also goes to the audit log.
     pub(in crate::quic) fn report_rejection(
         &self,
         from: SocketAddr,
@@ -210,44 +231,54 @@ impl Admission {
         let Some(suppressed_count) = self.report_without_audit(from, cause, description) else { return };
         if cause.is_certificate_error() {
             let authenticated_sender = None;
+            let request_name = "connect";
             audit::write(
                 authenticated_sender,
                 Some(from),
-                "connect",
+                request_name,
                 Err(&description.to_string()),
                 suppressed_count,
             );
         }
     }
 
-    /// Counts and logs a rejected connection, without the audit log. Returns the number of repetitions, if it has written a line.
+    /// Like [`report_rejection`](Self::report_rejection), without the audit log.
+    ///
+    /// Returns the result of [`throttle_log_line`](Self::throttle_log_line).
     fn report_without_audit(
         &self,
         from: SocketAddr,
-        reason: RejectionCause,
+        cause: RejectionCause,
         description: &dyn fmt::Display,
     ) -> Option<u64> {
-        metrics::counter!("rivven_turned_away_total", "reason" => reason.metric_label()).increment(1);
-        let suppressed_count = self.throttle_log_line(from.ip(), reason)?;
-        tracing::warn!(%from, reason = reason.metric_label(), since = suppressed_count, "rejected a connection: {}", replace_control_characters(&description.to_string()));
+        metrics::counter!("rivven_turned_away_total", "reason" => cause.metric_label()).increment(1);
+        let suppressed_count = self.throttle_log_line(from.ip(), cause)?;
+        tracing::warn!(
+            %from,
+            reason = cause.metric_label(),
+            // The number of lines that were suppressed since the last one.
+            since = suppressed_count,
+            "rejected a connection: {}",
+            replace_control_characters(&description.to_string())
+        );
         Some(suppressed_count)
     }
 
-    /// Returns the number of repetitions since the last log line, or `None` if this one must not be logged.
+    /// Decides whether a rejection is logged.
+    ///
+    /// Returns `None` if its line must be suppressed, and otherwise the number of lines suppressed since the last one.
     fn throttle_log_line(&self, ip: IpAddr, cause: RejectionCause) -> Option<u64> {
         let now = Instant::now();
         let mut log_throttles = lock(&self.log_throttles);
         let mut key = (ip, cause);
         if log_throttles.len() >= LOG_THROTTLES_MAX && !log_throttles.contains_key(&key) {
-            let oldest = log_throttles
-                .iter()
-                .min_by_key(|(_, log_throttle)| log_throttle.logged_at)
-                .map(|(oldest_key, log_throttle)| (*oldest_key, log_throttle.logged_at));
-            match oldest {
-                Some((oldest_key, logged_at)) if now.duration_since(logged_at) >= LOG_INTERVAL => {
-                    log_throttles.remove(&oldest_key);
-                }
-                Some(_) | None => key = (OTHER_ADDRESSES, cause),
+            let oldest = log_throttles.iter().min_by_key(|(_, log_throttle)| log_throttle.logged_at);
+            if let Some((&oldest_key, oldest_throttle)) = oldest
+                && now.duration_since(oldest_throttle.logged_at) >= LOG_INTERVAL
+            {
+                log_throttles.remove(&oldest_key);
+            } else {
+                key = (OTHER_ADDRESSES, cause);
             }
         }
         let Some(log_throttle) = log_throttles.get_mut(&key) else {
@@ -264,15 +295,11 @@ impl Admission {
     }
 }
 
-/// QUIC error codes with which a peer closes a connection that it no longer needs: `NO_ERROR` and `APPLICATION_ERROR`
-/// (RFC 9000 §20.1).
-const GRACEFUL_CLOSE_CODES: [u64; 2] = [0, 0xc];
-
 /// Checks whether the peer itself has ended the handshake, for example because it was stopped. This is no failure.
 fn is_aborted_by_peer(error: &ConnectionError) -> bool {
     match error {
         ConnectionError::ConnectionClosed(close) => {
-            GRACEFUL_CLOSE_CODES.contains(&u64::from(close.error_code))
+            matches!(u64::from(close.error_code), NO_ERROR | APPLICATION_ERROR)
         }
         ConnectionError::ApplicationClosed(_) | ConnectionError::Reset | ConnectionError::LocallyClosed => {
             true

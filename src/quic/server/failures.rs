@@ -1,9 +1,9 @@
 //! Limits the rate of failed connections per address. Beyond the limit, an address is refused without a handshake.
 //!
-//! A handshake costs the node one signature and the verification of two; a refusal costs one hash. Only failures that
-//! prove a round trip count, so a sender with forged addresses cannot lock out another peer. A peer that shares its
-//! address or its host with an attacker may have to dial more than once during the attack. Established connections
-//! are not affected.
+//! A handshake makes the node create one signature and verify two, whereas a refusal costs one hash. A failure counts only
+//! if the peer has proved that it owns its address, so a sender with forged addresses cannot lock out another peer. A
+//! peer that shares its address or its host with an attacker may have to dial more than once during the attack.
+//! Established connections are not affected.
 
 use core::net::IpAddr;
 use core::time::Duration;
@@ -12,16 +12,18 @@ use tokio::time::Instant;
 
 use crate::base::sorted_map::SortedMap;
 
-/// Time after which one more failure is forgiven.
+/// The failure count of an address drops by one in each such interval.
 const FAILURE_DECAY_INTERVAL: Duration = Duration::from_millis(100);
-/// Maximum number of failures that are not forgiven yet. Beyond it, the address is refused.
+/// The failure count at which an address is refused.
 const FAILURES_MAX: u32 = 20;
-/// Maximum number of tracked addresses. Beyond it, the address whose failures are forgiven soonest is removed.
+/// Maximum number of tracked addresses. Beyond it, the address whose count reaches zero first is evicted.
 const ADDRESSES_MAX: usize = 1024;
 
-/// Time at which all failures of an address are forgiven, by address.
+/// A leaky bucket of failures for each address.
 #[derive(Default)]
 pub(in crate::quic) struct FailureLimiter {
+    /// The time at which the failure count of each address reaches zero. It stands in for the count: each failure moves it
+    /// one [`FAILURE_DECAY_INTERVAL`] further into the future.
     cleared_at_by_ip: SortedMap<IpAddr, Instant>,
 }
 
@@ -30,23 +32,24 @@ impl FailureLimiter {
     pub(in crate::quic) fn record_failure(&mut self, ip: IpAddr, now: Instant) {
         if self.cleared_at_by_ip.len() >= ADDRESSES_MAX && !self.cleared_at_by_ip.contains_key(&ip) {
             let cleared_first = self.cleared_at_by_ip.iter().min_by_key(|(_, cleared_at)| **cleared_at);
-            if let Some((&address, _)) = cleared_first {
-                self.cleared_at_by_ip.remove(&address);
+            if let Some((&evicted_ip, _)) = cleared_first {
+                self.cleared_at_by_ip.remove(&evicted_ip);
             }
         }
         let cleared_at = self.cleared_at_by_ip.entry(ip).or_insert(now);
         *cleared_at = (*cleared_at).max(now) + FAILURE_DECAY_INTERVAL;
     }
 
-    /// Checks whether `ip` has too many recent failures and must be refused. Forgets an address that has none left.
+    /// Returns `true` if `ip` has too many recent failures and must be refused. Removes its entry if its count is zero.
     pub(in crate::quic) fn check_rate_limited(&mut self, ip: IpAddr, now: Instant) -> bool {
         let Some(cleared_at) = self.cleared_at_by_ip.get(&ip) else { return false };
         if *cleared_at <= now {
             self.cleared_at_by_ip.remove(&ip);
             return false;
         }
-        // Each failure that is not forgiven yet puts this time one interval further ahead.
-        cleared_at.duration_since(now) > FAILURE_DECAY_INTERVAL * (FAILURES_MAX - 1)
+        // The failure count is the remaining time in intervals, rounded up.
+        let remaining_time = cleared_at.duration_since(now);
+        remaining_time > FAILURE_DECAY_INTERVAL * (FAILURES_MAX - 1)
     }
 }
 

@@ -1,8 +1,10 @@
-//! Ends the request streams of a node that stops, or of a caller that has lost its access, so that each caller knows which of its requests had no effect.
+//! Ends request streams gracefully, so that each caller knows which of its requests had no effect.
 //!
-//! A request can be on its way when the node closes the connection. The caller cannot tell it from one that the node has
-//! carried out. So the node stops reading, answers everything that it has read, and then sends a *goodbye*, as HTTP/2 does
-//! with GOAWAY. A stream is ordered, so a request that has no answer before the goodbye was never read.
+//! This happens to all streams when the node stops, and to those of one caller when that caller loses its access.
+//!
+//! A request can be in flight when the node closes the connection. The caller cannot distinguish it from a request that the
+//! node has executed. So the node stops reading, replies to everything that it has read, and then sends a *goodbye*, as
+//! HTTP/2 does with GOAWAY. A stream is ordered, so a request that has no reply before the goodbye was never read.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -10,21 +12,23 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{sleep, timeout};
 
-/// Time for which a stopped node rejects requests. Clients before 0.1.3 ignore the goodbye, and move on in this time.
+/// Time for which a stopped node keeps rejecting requests before it sends the goodbye. Clients before 0.1.3 ignore the
+/// goodbye, and need these rejections to switch to another node.
 const LINGER_TIME: Duration = Duration::from_millis(50);
 /// Maximum time for the callers to acknowledge their goodbyes.
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Number of permits for streams, which is no limit in practice.
+/// The permits only count the open streams, so there are more of them than a node has streams in practice.
 const STREAM_PERMIT_COUNT: u16 = u16::MAX;
 
-/// The signal to all request streams of a node, or of one connection.
+/// Tells a set of request streams to send their goodbye, and waits until they have ended.
 ///
-/// It uses semaphores, which wake their tasks in a fixed order. A watch channel does not, so it cannot be simulated.
+/// It uses semaphores, which wake their tasks in a fixed order. A watch channel does not, so it would make simulations
+/// nondeterministic.
 #[derive(Clone)]
 pub(in crate::quic) struct GoodbyeSignal {
-    /// It has no permits, and is closed when the streams are to end.
+    /// A one-shot event: this semaphore never has a permit, and closing it wakes all waiters.
     end_requested: Arc<Semaphore>,
-    /// One permit for each stream that has not ended.
+    /// Each open stream holds one permit, so acquiring all of them waits until every stream has ended.
     stream_permits: Arc<Semaphore>,
 }
 
@@ -38,21 +42,21 @@ impl Default for GoodbyeSignal {
 }
 
 impl GoodbyeSignal {
-    /// Registers a stream until the result is dropped.
+    /// Counts a stream as open until the permit is dropped. Returns `None`, and does not count it, if no permit is free.
     pub(super) fn register_stream(&self) -> Option<SemaphorePermit<'_>> {
         self.stream_permits.try_acquire().ok()
     }
 
-    /// Waits until the streams are to end.
+    /// Waits until the signal is raised, which tells the streams to end.
     pub(super) async fn raised(&self) {
-        let _ = self.end_requested.acquire().await;
+        let _closed = self.end_requested.acquire().await;
     }
 
     pub(super) fn is_raised(&self) -> bool {
         self.end_requested.is_closed()
     }
 
-    /// Ends all streams, and waits until their callers know it.
+    /// Lingers, raises the signal, and waits until the callers have acknowledged their goodbyes.
     pub(in crate::quic) async fn end_streams(&self) {
         let has_open_streams = self.stream_permits.available_permits() < STREAM_PERMIT_COUNT.into();
         if has_open_streams {
@@ -61,7 +65,7 @@ impl GoodbyeSignal {
         self.end_streams_within(GOODBYE_TIMEOUT).await;
     }
 
-    /// Ends all streams without lingering, and waits for at most `max_wait` until their callers know it.
+    /// Raises the signal at once, and waits for at most `max_wait` until the callers have acknowledged their goodbyes.
     pub(super) async fn end_streams_within(&self, max_wait: Duration) {
         self.end_requested.close();
         let _ = timeout(max_wait, self.stream_permits.acquire_many(STREAM_PERMIT_COUNT.into())).await;

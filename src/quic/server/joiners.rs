@@ -1,4 +1,6 @@
-//! Passes the connections of joining nodes to the task that serves them, within the limits for all handshakes.
+//! Passes the connections of joining nodes to the task that serves them.
+//!
+//! Their handshakes go through the same [`Admission`] as all others, and count against the same limits.
 
 use std::sync::Arc;
 
@@ -15,10 +17,12 @@ pub(crate) type JoinQueue = mpsc::Sender<PendingJoiner>;
 /// A joining node that waits to be served.
 pub(crate) struct PendingJoiner {
     pub(crate) connection: Connection,
-    /// Receives a message if the node has a valid token. Otherwise the connection counts as a failure of its address.
+    /// The serving task sends on this if the join token is valid. If it drops the sender instead, the connection counts as
+    /// a failure against the rate limit of its address.
     pub(crate) token_accepted: oneshot::Sender<()>,
 }
 
+/// Completes the handshake of a joining node, queues its connection, and waits until its token is checked.
 pub(super) async fn handle_connection(
     incoming: Incoming,
     endpoint: Endpoint,
@@ -26,8 +30,9 @@ pub(super) async fn handle_connection(
     join_queue: JoinQueue,
 ) {
     let remote_ip = canonical(incoming.remote_address()).ip();
-    let Ok(connection) = admission.complete_handshake_with(incoming, |_| endpoint.config_for_joiner()).await
-    else {
+    let make_config = |_expired_holder_slot| endpoint.config_for_joiner();
+    let Ok(connection) = admission.complete_handshake_with(incoming, make_config).await else {
+        // The label names the step at which the join failed.
         metrics::counter!("rivven_joins_total", "result" => "handshake").increment(1);
         return;
     };
@@ -39,6 +44,6 @@ pub(super) async fn handle_connection(
     }
     let has_valid_token = token_accepted_receiver.await.is_ok();
     if !has_valid_token {
-        admission.record_failures(remote_ip, 1);
+        admission.record_failure(remote_ip);
     }
 }

@@ -6,9 +6,9 @@ use tokio::sync::Semaphore;
 
 /// Limits on the connections that a node accepts, and on the requests in progress on them.
 ///
-/// A peer that exceeds a limit is rejected or has to wait. Client connections, requests and memory are shared fairly:
-/// the callers with one role and one IP address (or IPv6 /64 network) can take no more than they leave free. The
-/// clients on one host therefore get at most half, unless one request alone needs more.
+/// A peer that exceeds a limit is rejected or has to wait. Client connections, requests and memory are shared fairly.
+/// The callers with the same role and IP address (or IPv6 /64 network) count as one group, and a group may hold no more of
+/// a resource than remains free. So the clients on one host get at most half, unless a single request needs more.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ConnectionLimits {
     /// The maximum number of connections, at least 1. Further connections are rejected. Defaults to 1,024.
@@ -27,27 +27,28 @@ pub struct ConnectionLimits {
     /// At the limit, the node stops reading from the stream, which applies backpressure.
     pub requests_per_stream_max: usize,
     /// The maximum number of requests in progress, at least 1. Further requests are rejected as busy. Defaults to
-    /// 8,192. The requests of consumers are counted separately, against the same number.
+    /// 8,192. The requests of consumers have a separate quota of the same size.
     ///
-    /// The node's [`Limits`](crate::node::Limits) should have room for half of this number. Otherwise one host can
-    /// starve all others.
+    /// One host can have half of this number in progress. The node's [`Limits`](crate::node::Limits) should allow at least
+    /// that many pending requests, or that host can starve all others.
     pub requests_max: usize,
     /// The maximum memory for all requests and responses in progress, in bytes. Defaults to 256 MiB.
     ///
     /// It must be at least 33 MiB, which fits two responses of the maximum size. At the limit, a large request waits,
     /// and a small one is rejected as busy. A response that does not fit is dropped: the client gets `Busy` for a read,
-    /// and `Unknown` for a write. In addition, each connection may have 1 MiB in flight in each direction, and distant
-    /// clients that move records share another quarter of this limit.
+    /// and `Unknown` for a write.
+    ///
+    /// QUIC's flow control windows come on top: each connection may have 1 MiB in flight in each direction. Producers and
+    /// consumers with a long round-trip time get wider windows, and share another quarter of this limit for that.
     pub callers_bytes_max: usize,
-    /// The timeout for receiving each 64 KiB of a frame, and for a caller to read each 64 KiB of a response. Defaults to 30 s.
+    /// The time that a peer has to send each 64 KiB of a frame, or to read each 64 KiB of a response. Defaults to 30 s.
     ///
     /// When it expires, the node closes the connection.
     pub frame_timeout: Duration,
 }
 
 impl ConnectionLimits {
-    /// Returns the limits with each 0 replaced by 1, since no client could connect otherwise, and with values that
-    /// tokio accepts.
+    /// Raises each count to at least 1, since no client could connect otherwise, and caps the counts that size a semaphore.
     pub(in crate::quic) fn clamped(self) -> ConnectionLimits {
         ConnectionLimits {
             connections_max: self.connections_max.max(1),

@@ -1,4 +1,4 @@
-//! Widens the flow control windows of a distant client that moves records.
+//! Widens the flow control windows of a producer or consumer with a long round-trip time.
 //!
 //! A window of 1 MiB carries only 40 Mbit/s over a round trip of 200 ms. Wider windows hold more memory, so they come from a
 //! quota, and a client keeps its share until its connection ends.
@@ -11,12 +11,12 @@ use crate::base::primitives::{lock, saturating_u32, to_usize};
 use crate::quic::connection::endpoint::{CLIENT_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 use crate::quic::connection::quota::Reservation;
 
-/// The quota for wide windows is the memory for requests and responses divided by this.
+/// The quota for widening windows is `ConnectionLimits::callers_bytes_max` divided by this.
 pub(super) const WINDOW_QUOTA_DIVISOR: usize = 4;
-/// Bytes of a window for each millisecond of the round trip. They fill a link of 300 Mbit/s.
+/// The bandwidth that a window is sized for, which is enough for a link of 300 Mbit/s.
 const TARGET_BYTES_PER_MILLISECOND: u128 = 40_000;
 
-/// The windows of one client connection.
+/// The send window and the receive window of one client connection, which always have the same size.
 #[derive(Clone)]
 pub(super) struct ConnectionWindows {
     connection: Connection,
@@ -24,9 +24,9 @@ pub(super) struct ConnectionWindows {
 }
 
 struct WindowState {
-    /// Size in each direction.
+    /// Current size of each of the two windows.
     window_bytes: u32,
-    /// Covers the bytes that exceed the default.
+    /// This connection's share of the quota: the bytes by which `window_bytes` exceeds [`CLIENT_WINDOW_BYTES`].
     reservation: Reservation,
 }
 
@@ -38,10 +38,12 @@ impl ConnectionWindows {
         }
     }
 
-    /// Widens the windows if the round trip needs that, and the quota has room.
+    /// Widens the windows to the bandwidth-delay product if they are smaller, and if the quota has room.
     pub(super) fn widen_if_needed(&self) {
-        let target_bytes = saturating_u32(self.connection.rtt().as_millis() * TARGET_BYTES_PER_MILLISECOND);
-        let target_bytes = target_bytes.min(STREAM_WINDOW_BYTES);
+        let bandwidth_delay_bytes =
+            saturating_u32(self.connection.rtt().as_millis() * TARGET_BYTES_PER_MILLISECOND);
+        // A stream cannot have more than its own window in flight.
+        let target_bytes = bandwidth_delay_bytes.min(STREAM_WINDOW_BYTES);
         let WindowState { window_bytes, reservation } = &mut *lock(&self.state);
         if target_bytes <= *window_bytes {
             return;

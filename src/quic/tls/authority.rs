@@ -38,8 +38,8 @@ enum KeySource {
 }
 
 impl KeySource {
-    /// Generates an Ed25519 key. With a seed, the same `stream_name` always gives the same key.
-    fn generate(&self, stream_name: &str) -> Result<KeyPair, CredentialsError> {
+    /// Generates an Ed25519 key. With a seed, the same `label` always gives the same key. Without one, it is unused.
+    fn generate(&self, label: &str) -> Result<KeyPair, CredentialsError> {
         let mut der = PKCS8_ED25519_HEADER.to_vec();
         der.resize(PKCS8_ED25519_HEADER.len() + ED25519_KEY_BYTES, 0);
         let secret = &mut der[PKCS8_ED25519_HEADER.len()..];
@@ -47,7 +47,10 @@ impl KeySource {
             KeySource::System => {
                 getrandom::fill(secret).map_err(|_| rcgen::Error::KeyGenerationUnavailable)?
             }
-            KeySource::Seeded(seed) => seed.stream(stream_name, 0).fill(secret),
+            KeySource::Seeded(seed) => {
+                let stream_index = 0;
+                seed.stream(label, stream_index).fill(secret);
+            }
         }
         Ok(KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(der), &PKCS_ED25519)?)
     }
@@ -58,15 +61,15 @@ const ED25519_KEY_BYTES: usize = 32;
 /// Length of a serial number, which is the maximum of RFC 5280 §4.1.2.2.
 const SERIAL_NUMBER_BYTES: usize = 20;
 
-/// PKCS #8 header before the 32 bytes of an Ed25519 private key (RFC 8410 §7). OpenSSL before 3.5 reads only this
-/// version, and not the later one with a public key, which ring writes.
+/// PKCS #8 header before the 32 bytes of an Ed25519 private key (RFC 8410 §7). This is version 1 of the format.
+/// The ring crate writes version 2, which adds the public key, but OpenSSL before 3.5 cannot read that.
 const PKCS8_ED25519_HEADER: [u8; 16] =
     [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
 /// A certificate authority (CA) that issues the certificates of one cluster.
 ///
-/// Every command that creates a certificate uses this type, which verifies what it signs. Anyone who has its private key can issue an operator
-/// certificate, so keep the key secret.
+/// It verifies each certificate that it signs. Anyone who has its private key can issue an operator certificate, so keep
+/// the key secret.
 ///
 /// # Examples
 ///
@@ -87,11 +90,11 @@ pub struct Authority {
     key_source: KeySource,
     /// The private key and the certificate chain of this CA.
     issuer: Issuer,
-    /// The text of `ca.pem`, which may have other CAs, too.
+    /// The text of `ca.pem`, which may also contain the certificates of other CAs.
     certificate_pem: Vec<u8>,
 }
 
-/// Latest expiry that is written into a certificate, since 1970. X.509 ends with the year 9999.
+/// Latest expiry of a certificate, since the Unix epoch. It is in the year 6325, well within X.509's limit of 9999.
 const LATEST_EXPIRY: Duration = Duration::from_secs(1 << 37);
 
 /// Prefix of the common name in an authority's certificate.
@@ -147,8 +150,8 @@ impl Authority {
         let certificate_path = dir.join(CERTIFICATE_FILE);
         let key_path = dir.join(KEY_FILE);
         let certificates = read_certificates(&certificate_path)?;
-        let key = read_keys(&key_path)?.swap_remove(0);
-        let issuer = Issuer::new(key, certificates).map_err(|error| {
+        let first_key = read_keys(&key_path)?.swap_remove(0);
+        let issuer = Issuer::new(first_key, certificates).map_err(|error| {
             let faulty_path =
                 if matches!(error, IssuerError::UnusableKey) { &key_path } else { &certificate_path };
             unreadable(faulty_path, error.to_string())
@@ -166,10 +169,13 @@ impl Authority {
     /// Returns the name that was passed to [`Authority::generate`], or `None` if another tool created the CA.
     #[must_use]
     pub fn name(&self) -> Option<String> {
-        generated_name(&self.issuer.chain[0])
+        let own_certificate = &self.issuer.chain[0];
+        generated_name(own_certificate)
     }
 
-    /// Returns whether a file is not empty, and contains anything but certificates from [`Authority::generate`].
+    /// Returns whether a file contains anything other than certificates from [`Authority::generate`].
+    ///
+    /// Returns `false` for a missing or empty file.
     #[cfg(feature = "config-base")]
     pub(crate) fn is_foreign(path: &Path) -> bool {
         let has_content = path.metadata().is_ok_and(|metadata| metadata.len() > 0);
@@ -216,7 +222,9 @@ impl Authority {
         self.sign_credentials(certificate_params(&identity)?, &key, identity)
     }
 
-    /// Like [`issue`](Self::issue), for a certificate with a name. It expires at the given time, or with this CA if that is earlier.
+    /// Like [`issue`](Self::issue), for a holder with a name, such as `alice.operator`.
+    ///
+    /// The certificate expires at the given time, or with this CA if that is earlier.
     ///
     /// # Errors
     ///
@@ -228,13 +236,15 @@ impl Authority {
         expires: SystemTime,
     ) -> Result<Credentials, CredentialsError> {
         let identity = Identity { caller: holder.role(), cluster };
-        let expires = expires.duration_since(UNIX_EPOCH).unwrap_or_default().min(LATEST_EXPIRY);
+        let expires_since_epoch = expires.duration_since(UNIX_EPOCH).unwrap_or_default().min(LATEST_EXPIRY);
         let mut params = certificate_params(&identity)?;
         params.subject_alt_names =
             CertificateParams::new(dns_names_of(&holder, &identity.cluster))?.subject_alt_names;
         params.distinguished_name = common_name(holder.name().unwrap_or(&identity.to_string()));
-        params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(expires.as_secs());
-        let key = self.key_source.generate(&format!("{holder} of {} until {expires:?}", identity.cluster))?;
+        let unix_epoch = rcgen::date_time_ymd(1970, 1, 1);
+        params.not_after = unix_epoch + Duration::from_secs(expires_since_epoch.as_secs());
+        let key_label = format!("{holder} of {} until {expires_since_epoch:?}", identity.cluster);
+        let key = self.key_source.generate(&key_label)?;
         self.sign_credentials(params, &key, identity)
     }
 
@@ -255,11 +265,12 @@ impl Authority {
         key: &KeyPair,
         identity: Identity,
     ) -> Result<Credentials, CredentialsError> {
-        let chain = self.sign(params, key, self.issuer.top_ca())?;
-        Ok(Credentials::new(self.issuer.chain.clone(), chain, private_key_der(key), identity))
+        let holder_chain = self.sign(params, key, self.issuer.top_ca())?;
+        let trusted_authorities = self.issuer.chain.clone();
+        Ok(Credentials::new(trusted_authorities, holder_chain, private_key_der(key), identity))
     }
 
-    /// Issues credentials, and writes them to `{name}.pem` and `{name}.key` in `dir`.
+    /// Issues credentials, and writes them to `{file_stem}.pem` and `{file_stem}.key` in `dir`.
     ///
     /// Returns the paths of the certificate and the key. See [`Credentials::write`].
     ///
@@ -278,15 +289,16 @@ impl Authority {
         Ok((certificate_path, key_path))
     }
 
-    /// Returns the hash with which join tokens pin this CA.
+    /// Returns the hash with which join tokens pin this CA. It is all zeros if the certificate cannot be parsed.
     #[cfg(any(test, feature = "config-base"))]
     pub(crate) fn hash(&self) -> AuthorityHash {
         authority_hash(self.issuer.top_ca()).unwrap_or_default()
     }
 
-    /// Returns the CA against which to verify the certificate for a token, or `None` if the token pins an unrelated one.
+    /// Returns the CA against which to verify the new certificate of a joining node, whose token pins `pinned_hash`.
     ///
-    /// `signer_credentials` are those of the client that has fetched the pending join request from the cluster.
+    /// Returns `None` if the token pins a CA that is unrelated to this one. The *signer* is the client that has fetched the
+    /// pending join request from the cluster.
     pub(in crate::quic) fn trust_anchor_for<'a>(
         &'a self,
         pinned_hash: AuthorityHash,
@@ -303,8 +315,12 @@ impl Authority {
         // This is an intermediate CA whose root is not in `ca.pem`, so the token may pin that root.
         match signer_credentials.authorities.iter().find(|authority| is_pinned(authority)) {
             Some(root) => claims_issuer(top_ca, root).then_some(root),
-            // The signer does not know the root, but the cluster has accepted its own certificate from this CA.
-            None => (signer_credentials.authorities == self.issuer.chain).then_some(top_ca),
+            None => {
+                // The signer does not know the root either. If it trusts exactly this CA, its own certificate comes from
+                // this CA, and the cluster has accepted that certificate.
+                let signer_trusts_only_this_ca = signer_credentials.authorities == self.issuer.chain;
+                signer_trusts_only_this_ca.then_some(top_ca)
+            }
         }
     }
 
@@ -321,6 +337,7 @@ impl Authority {
         Ok(chain.iter().flat_map(|der| der.iter().copied()).collect())
     }
 
+    /// Signs a certificate, and verifies it against `trust_anchor`. Returns it, followed by the intermediate CAs.
     fn sign(
         &self,
         mut params: CertificateParams,
@@ -339,6 +356,7 @@ impl Authority {
 /// Returns the name that was passed to [`Authority::generate`], or `None` if another tool created the certificate.
 fn generated_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let subject = webpki::anchor_from_trusted_cert(certificate).ok()?.subject.to_vec();
+    // The subject is in DER. That of a generated CA has only the common name, so the name extends to its end.
     let prefix_start =
         subject.windows(COMMON_NAME_PREFIX.len()).position(|part| part == COMMON_NAME_PREFIX.as_bytes())?;
     String::from_utf8(subject[prefix_start + COMMON_NAME_PREFIX.len()..].to_vec()).ok()
@@ -348,7 +366,7 @@ fn private_key_der(key: &KeyPair) -> PrivateKeyDer<'static> {
     PrivatePkcs8KeyDer::from(key.serialize_der()).into()
 }
 
-/// Returns the content of a certificate without a name or an expiry.
+/// Returns the parameters of a certificate for a holder without a name, with rcgen's default validity.
 fn certificate_params(identity: &Identity) -> Result<CertificateParams, CredentialsError> {
     let mut params = CertificateParams::new(identity.names())?;
     params.distinguished_name = common_name(&identity.to_string());
@@ -360,6 +378,7 @@ fn certificate_params(identity: &Identity) -> Result<CertificateParams, Credenti
     Ok(params)
 }
 
+/// Lets rcgen issue a certificate for a public key whose private key is elsewhere.
 struct Ed25519PublicKey(PublicKey);
 
 impl PublicKeyData for Ed25519PublicKey {
@@ -375,7 +394,8 @@ impl PublicKeyData for Ed25519PublicKey {
 /// Generates the private key of a joining node, in PEM.
 #[cfg(feature = "config-base")]
 pub(crate) fn generate_key() -> Result<String, CredentialsError> {
-    Ok(KeySource::System.generate("newcomer")?.serialize_pem())
+    let unused_label = "newcomer";
+    Ok(KeySource::System.generate(unused_label)?.serialize_pem())
 }
 
 fn common_name(name: &str) -> DistinguishedName {
@@ -384,12 +404,12 @@ fn common_name(name: &str) -> DistinguishedName {
     distinguished_name
 }
 
-/// Returns a serial number of fixed length. A leading zero byte would be removed, and a leading one bit padded.
+/// Derives a serial number of fixed length from a public key.
 ///
-/// It is longer than the ID of a certificate, so that `access revoke` can tell them apart.
+/// It is longer than a `CertificateId`, so that the command `access revoke` can tell the two apart.
 fn serial_number(public_key: &[u8]) -> SerialNumber {
     let mut bytes = digest(&SHA256, public_key).as_ref()[..SERIAL_NUMBER_BYTES].to_vec();
-    // Make the two leading bits 01.
+    // DER would remove a leading zero byte, and pad a leading one bit. Making the two leading bits 01 keeps the length.
     bytes[0] = 0x40 | (bytes[0] & 0x3f);
     SerialNumber::from_slice(&bytes)
 }

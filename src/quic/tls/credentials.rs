@@ -12,7 +12,7 @@ use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::X509Certificate;
 
 use super::files::{StagedFile, Visibility, write_file};
-use super::identity::holder_of;
+use super::identity::{Holder, holder_of};
 use super::provider::crypto_provider;
 use crate::application::access::{CertificateId, Principal, Sender};
 use crate::base::redact::{redact, redact_path};
@@ -26,12 +26,12 @@ use crate::quic::{Identity, IdentityError};
 pub struct Credentials {
     /// Trusted authorities. There are several while an authority is being replaced.
     pub(in crate::quic) authorities: Vec<CertificateDer<'static>>,
-    /// Certificate of the holder, followed by those of the authorities between it and a trusted one.
+    /// The holder's own certificate (the *leaf*), followed by the intermediate CAs. It is never empty.
     pub(in crate::quic) chain: Vec<CertificateDer<'static>>,
     pub(in crate::quic) key: PrivateKeyDer<'static>,
     /// Role and cluster of the holder.
     identity: Identity,
-    /// Name of the holder, and ID of its certificate.
+    /// Name of the holder and ID of its certificate, which identify it as the sender of a request.
     sender: Sender,
 }
 
@@ -77,9 +77,9 @@ pub enum CredentialsError {
 impl Credentials {
     /// Reads credentials from the PEM files of the CA certificate, the holder's certificate, and its private key.
     ///
-    /// The `authority_path` file may contain several CAs, as it does during a CA rotation. The `certificate_path` file may also
-    /// contain intermediate certificates, in any order. The key must not be encrypted. One file may serve as all three.
-    /// If the files have several certificates of the holder with their keys, the one that expires last counts.
+    /// The CA file may contain several CAs, as it does during a CA rotation. The certificate file may also contain
+    /// intermediate certificates, in any order. The key must not be encrypted. One file may serve as all three.
+    /// If the files have several certificates of the holder with their keys, the one that expires last is used.
     ///
     /// # Errors
     ///
@@ -90,11 +90,12 @@ impl Credentials {
         key_path: &Path,
     ) -> Result<Credentials, CredentialsError> {
         let mut authorities = read_certificates(authority_path)?;
-        let HolderChain { mut chain, identity, sender } = read_chain(certificate_path, key_path)?;
+        let HolderChain { mut chain, holder: Holder { identity, sender } } =
+            read_chain(certificate_path, key_path)?;
         let is_single_file = authority_path == certificate_path;
         if is_single_file {
             // All certificates after the holder's are trusted CAs. Only the intermediate ones also stay in the chain.
-            let (roots, intermediates): (Vec<_>, _) = chain.drain(1..).partition(is_self_signed);
+            let (roots, intermediates): (Vec<_>, Vec<_>) = chain.drain(1..).partition(is_self_signed);
             chain.extend(intermediates.iter().cloned());
             authorities = [roots, intermediates].concat();
         }
@@ -105,17 +106,17 @@ impl Credentials {
             ));
         }
         let mut keys = read_keys(key_path)?;
-        let key_index = if keys.len() == 1 {
-            0
-        } else {
-            // If no key matches, use the first: TLS then reports the mismatch.
-            let leaf = &chain[0];
-            keys.iter().position(|candidate| matches_private_key(leaf, candidate)).unwrap_or(0)
-        };
-        Ok(Credentials { authorities, chain, key: keys.swap_remove(key_index), identity, sender })
+        let leaf = &chain[0];
+        let matching_index =
+            if keys.len() > 1 { keys.iter().position(|key| matches_private_key(leaf, key)) } else { None };
+        // Use the first key if it is the only one, or if none matches. TLS reports a mismatch later.
+        let key = keys.swap_remove(matching_index.unwrap_or(0));
+        Ok(Credentials { authorities, chain, key, identity, sender })
     }
 
-    /// Writes the certificate with its intermediate CAs to one file, and the private key to another or to the same.
+    /// Writes the certificate with its intermediate CAs, and the private key.
+    ///
+    /// If both paths are the same, that file also gets the trusted CAs.
     ///
     /// Files that exist keep their owners, modes and links. On Unix, only the owner can read a new file with the key.
     ///
@@ -137,11 +138,12 @@ impl Credentials {
         identity: Identity,
     ) -> Credentials {
         let sender = if let Some(leaf) = chain.first()
-            && let Ok((_, sender)) = holder_of(leaf)
+            && let Ok(holder) = holder_of(leaf)
         {
-            sender
+            holder.sender
         } else {
-            identity.caller.into()
+            // This sender has only a role, and no name or certificate ID.
+            Sender::from(identity.caller)
         };
         Credentials { authorities, chain, key, identity, sender }
     }
@@ -179,26 +181,27 @@ impl Credentials {
         self.sender
     }
 
-    /// Removes the CAs from the chain that are neither trusted nor descend from a trusted CA.
+    /// Removes each CA from the chain that is not trusted and does not descend from a trusted CA.
     ///
-    /// [`read`](Self::read) would trust them if these credentials were written to a single file.
+    /// [`read`](Self::read) would trust such a CA if these credentials were written to a single file.
     pub(in crate::quic) fn trim_chain(&mut self) {
         // Like the TLS verifier, this compares only names, and not key identifiers.
         let is_issued_by = |certificate: &[u8], issuer: &[u8]| {
-            let Some(certificate) = parse(certificate) else { return false };
-            let Some(issuer) = parse(issuer) else { return false };
+            let Some(certificate) = parse_certificate(certificate) else { return false };
+            let Some(issuer) = parse_certificate(issuer) else { return false };
             certificate.issuer().as_raw() == issuer.subject().as_raw()
         };
-        let is_or_chains_to = |intermediate: &CertificateDer<'_>, trusted: &[CertificateDer<'_>]| {
-            trusted.iter().any(|trusted_ca| {
-                intermediate[..] == trusted_ca[..] || is_issued_by(intermediate, trusted_ca)
-            })
-        };
+        let is_trusted_or_issued_by_trusted =
+            |intermediate: &CertificateDer<'_>, trusted: &[CertificateDer<'_>]| {
+                trusted.iter().any(|trusted_ca| {
+                    intermediate[..] == trusted_ca[..] || is_issued_by(intermediate, trusted_ca)
+                })
+            };
         // Extend the trusted CAs by those that they have issued, until none is left to add.
         let mut trusted = self.authorities.clone();
         let mut unchecked = self.chain[1..].to_vec();
         while let Some(position) =
-            unchecked.iter().position(|intermediate| is_or_chains_to(intermediate, &trusted))
+            unchecked.iter().position(|intermediate| is_trusted_or_issued_by_trusted(intermediate, &trusted))
         {
             trusted.push(unchecked.remove(position));
         }
@@ -214,12 +217,13 @@ impl Credentials {
                 distinct_certificates.push(certificate.clone());
             }
         }
-        let sections = distinct_certificates.iter().map(|certificate| certificates_in_pem([certificate]));
-        let sections: Vec<String> = sections.chain([key_to_pem(&self.key)]).collect();
+        let mut sections: Vec<String> =
+            distinct_certificates.iter().map(|certificate| certificates_in_pem([certificate])).collect();
+        sections.push(key_to_pem(&self.key));
         sections.join("\n")
     }
 
-    /// Like [`trusted_by`](Self::trusted_by), for the CAs in a file.
+    /// Replaces the trusted CAs with those in a file, and verifies the certificate, like [`trusted_by`](Self::trusted_by).
     #[cfg(feature = "config-base")]
     pub(crate) fn trusted_by_file(self, authority_path: &Path) -> Result<Credentials, CredentialsError> {
         let others = Credentials { authorities: read_certificates(authority_path)?, ..self.clone() };
@@ -227,18 +231,18 @@ impl Credentials {
     }
 }
 
-/// Writes certificates and their key. If one of the files cannot be prepared, neither changes.
+/// Writes certificates, which are in PEM, and their key. If one of the files cannot be prepared, neither changes.
 pub(super) fn write_pair(
     certificate_path: &Path,
     certificates: impl AsRef<[u8]>,
     key_path: &Path,
     key: &PrivateKeyDer<'_>,
 ) -> Result<(), CredentialsError> {
-    let key = key_to_pem(key);
+    let key_pem = key_to_pem(key);
     let staged_certificates =
         StagedFile::prepare(certificate_path, certificates.as_ref(), Visibility::Everyone)
             .map_err(|error| unwritable(certificate_path, &error))?;
-    let staged_key = StagedFile::prepare(key_path, key.as_bytes(), Visibility::Owner)
+    let staged_key = StagedFile::prepare(key_path, key_pem.as_bytes(), Visibility::Owner)
         .map_err(|error| unwritable(key_path, &error))?;
     staged_certificates.publish().map_err(|error| unwritable(certificate_path, &error))?;
     staged_key.publish().map_err(|error| unwritable(key_path, &error))
@@ -252,12 +256,14 @@ fn key_to_pem(key: &PrivateKeyDer<'_>) -> String {
     let label = match key {
         PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
         PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+        // The enum is non-exhaustive.
         PrivateKeyDer::Pkcs8(_) | _ => "PRIVATE KEY",
     };
     encode_pem(label, key.secret_der())
 }
 
 fn encode_pem(label: &str, der: &[u8]) -> String {
+    // `::pem` is the crate that encodes, whereas `pem` is the module of rustls that decodes.
     ::pem::encode_config(
         &::pem::Pem::new(label, der),
         ::pem::EncodeConfig::new().set_line_ending(::pem::LineEnding::LF),
@@ -266,14 +272,17 @@ fn encode_pem(label: &str, der: &[u8]) -> String {
 
 /// Returns whether a certificate contains the public key that belongs to `key`.
 pub(super) fn matches_private_key(certificate: &CertificateDer<'_>, key: &PrivateKeyDer<'_>) -> bool {
-    let Ok((_, certificate)) = x509_parser::parse_x509_certificate(certificate) else { return false };
-    let Ok(key) = crypto_provider().key_provider.load_private_key(key.clone_key()) else { return false };
-    key.public_key()
-        .is_some_and(|public_key| public_key.ends_with(&certificate.public_key().subject_public_key.data))
+    let Some(certificate) = parse_certificate(certificate) else { return false };
+    let Ok(signing_key) = crypto_provider().key_provider.load_private_key(key.clone_key()) else {
+        return false;
+    };
+    let Some(public_key_info) = signing_key.public_key() else { return false };
+    // A `SubjectPublicKeyInfo` ends with the raw public key.
+    public_key_info.ends_with(&certificate.public_key().subject_public_key.data)
 }
 
 impl CertificateId {
-    /// Returns the ID of the certificate of a node, a client or an operator in a PEM file, with the name in it.
+    /// Reads the certificate of a node, a client or an operator from a PEM file. Returns its ID and its holder's name.
     ///
     /// # Errors
     ///
@@ -281,12 +290,12 @@ impl CertificateId {
     pub fn read(path: &Path) -> Result<(CertificateId, Principal), CredentialsError> {
         // The file may contain the private key, too.
         let key_path = path;
-        let Sender { principal, certificate: certificate_id } = read_chain(path, key_path)?.sender;
+        let Sender { principal, certificate: certificate_id } = read_chain(path, key_path)?.holder.sender;
         let mut ids = BTreeSet::new();
         for certificate in read_certificates(path)? {
             if !is_authority(&certificate)
-                && let Ok((_, sender)) = holder_of(&certificate)
-                && let Some(id) = sender.certificate
+                && let Ok(holder) = holder_of(&certificate)
+                && let Some(id) = holder.sender.certificate
             {
                 ids.insert(id.to_string());
             }
@@ -305,16 +314,18 @@ impl CertificateId {
 /// A certificate chain, and the holder that its first certificate names.
 struct HolderChain {
     chain: Vec<CertificateDer<'static>>,
-    identity: Identity,
-    sender: Sender,
+    holder: Holder,
 }
 
-/// Reads a file with the certificate of a node, a client or an operator, and puts that one first.
+/// Reads the certificates in a file, and puts the leaf first: the certificate of a node, a client or an operator.
+///
+/// The keys in `key_path` are read only to choose among several leaves of the same holder.
 fn read_chain(path: &Path, key_path: &Path) -> Result<HolderChain, CredentialsError> {
     let mut chain = read_certificates(path)?;
-    // If no certificate has an identity, the first one causes the error below.
+    // If no certificate has an identity, the first one stands in for the leaf, and `holder_of` below reports the error.
     let leaf_index = chain.iter().position(|certificate| Identity::of(certificate).is_ok()).unwrap_or(0);
-    chain[..=leaf_index].rotate_right(1);
+    let first_leaf = chain.remove(leaf_index);
+    chain.insert(0, first_leaf);
     // A renewed certificate may have been appended to the old one. Of those that have a key, use the one that expires last.
     let mut candidate_leaves = take_other_leaves(&mut chain);
     if !candidate_leaves.is_empty() {
@@ -326,25 +337,24 @@ fn read_chain(path: &Path, key_path: &Path) -> Result<HolderChain, CredentialsEr
             chain[0] = latest_leaf;
         }
     }
-    let (identity, sender) =
+    let holder =
         holder_of(&chain[0]).map_err(|error| CredentialsError::Identity { path: path.to_owned(), error })?;
-    Ok(HolderChain { chain, identity, sender })
+    Ok(HolderChain { chain, holder })
 }
 
 /// Removes and returns all further certificates of the holder that the first certificate names.
 fn take_other_leaves(chain: &mut Vec<CertificateDer<'static>>) -> Vec<CertificateDer<'static>> {
-    let Ok((leaf_identity, leaf_sender)) = holder_of(&chain[0]) else { return Vec::new() };
+    let Ok(leaf_holder) = holder_of(&chain[0]) else { return Vec::new() };
     let has_same_holder = |certificate: &CertificateDer<'_>| {
-        holder_of(certificate).is_ok_and(|(identity, sender)| {
-            identity == leaf_identity && sender.principal == leaf_sender.principal
+        holder_of(certificate).is_ok_and(|holder| {
+            holder.identity == leaf_holder.identity && holder.sender.principal == leaf_holder.sender.principal
         })
     };
     chain.extract_if(1.., |certificate| has_same_holder(certificate) && !is_authority(certificate)).collect()
 }
 
 fn is_authority(certificate: &CertificateDer<'_>) -> bool {
-    is_self_signed(certificate)
-        || x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| parsed.is_ca())
+    is_self_signed(certificate) || parse_certificate(certificate).is_some_and(|parsed| parsed.is_ca())
 }
 
 pub(in crate::quic) fn is_self_signed(certificate: &CertificateDer<'_>) -> bool {
@@ -355,32 +365,34 @@ pub(in crate::quic) fn is_self_signed(certificate: &CertificateDer<'_>) -> bool 
 ///
 /// The names must match, and so must the key identifiers if both certificates have one.
 pub(super) fn claims_issuer(certificate: &CertificateDer<'_>, issuer: &CertificateDer<'_>) -> bool {
-    let Some(certificate) = parse(certificate) else { return false };
-    let Some(issuer) = parse(issuer) else { return false };
+    let Some(certificate) = parse_certificate(certificate) else { return false };
+    let Some(issuer) = parse_certificate(issuer) else { return false };
     let expected_key_id = certificate.iter_extensions().find_map(|extension| {
         let ParsedExtension::AuthorityKeyIdentifier(id) = extension.parsed_extension() else { return None };
         id.key_identifier.as_ref()
     });
-    let has_other_key = issuer.iter_extensions().any(|extension| {
+    let has_key_id_mismatch = issuer.iter_extensions().any(|extension| {
         let ParsedExtension::SubjectKeyIdentifier(key_id) = extension.parsed_extension() else {
             return false;
         };
         expected_key_id.is_some_and(|expected_key_id| expected_key_id != key_id)
     });
-    certificate.issuer().as_raw() == issuer.subject().as_raw() && !has_other_key
+    certificate.issuer().as_raw() == issuer.subject().as_raw() && !has_key_id_mismatch
 }
 
-pub(super) fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
-    x509_parser::parse_x509_certificate(der).ok().map(|(_, certificate)| certificate)
+pub(super) fn parse_certificate(der: &[u8]) -> Option<X509Certificate<'_>> {
+    x509_parser::parse_x509_certificate(der).ok().map(|(_trailing_bytes, certificate)| certificate)
 }
 
-/// Returns when a certificate expires, in seconds since 1970.
+/// Returns when a certificate expires, in seconds since the Unix epoch.
 pub(in crate::quic) fn expiry_unix_secs(certificate: &CertificateDer<'_>) -> Option<u64> {
-    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    let parsed = parse_certificate(certificate)?;
     u64::try_from(parsed.validity().not_after.timestamp()).ok()
 }
 
-/// Reads a PEM file. It may be indented, and have a byte order mark, UTF-16 or any line endings.
+/// Reads a PEM file, and normalizes it to ASCII lines without indentation.
+///
+/// The file may be in UTF-8 or UTF-16, with a byte order mark and any line endings.
 pub(crate) fn read_pem(path: &Path) -> Result<Vec<u8>, CredentialsError> {
     let bytes = fs::read(path).map_err(|error| {
         let is_missing = error.kind() == std::io::ErrorKind::NotFound;
@@ -388,12 +400,11 @@ pub(crate) fn read_pem(path: &Path) -> Result<Vec<u8>, CredentialsError> {
             if is_missing { "; `rivven-cluster certs` creates the certificates of a cluster" } else { "" };
         unreadable(path, format!("{error}{advice}"))
     })?;
+    let content = BYTE_ORDER_MARKS.iter().find_map(|mark| bytes.strip_prefix(*mark)).unwrap_or(&bytes);
     // PEM is ASCII, so dropping the zero bytes decodes UTF-16 in either byte order.
-    let byte_order_marks = [&b"\xef\xbb\xbf"[..], b"\xff\xfe", b"\xfe\xff"];
-    let text = byte_order_marks.iter().find_map(|mark| bytes.strip_prefix(*mark)).unwrap_or(&bytes);
-    let text: Vec<u8> = text.iter().copied().filter(|byte| *byte != 0).collect();
-    let separator = if text.contains(&b'\n') { b'\n' } else { b'\r' };
-    let lines: Vec<&[u8]> = text.split(|byte| *byte == separator).map(<[u8]>::trim_ascii).collect();
+    let ascii: Vec<u8> = content.iter().copied().filter(|byte| *byte != 0).collect();
+    let line_separator = if ascii.contains(&b'\n') { b'\n' } else { b'\r' };
+    let lines: Vec<&[u8]> = ascii.split(|byte| *byte == line_separator).map(<[u8]>::trim_ascii).collect();
     Ok(lines.join(&b'\n'))
 }
 
@@ -405,7 +416,7 @@ pub(crate) fn read_without_keys(path: &Path) -> Result<Vec<u8>, CredentialsError
     fs::read(path).map_err(|error| unreadable(path, error.to_string()))
 }
 
-/// Reads all certificates of a file, of which there is at least one.
+/// Reads all certificates of a file. Fails if it has none.
 pub(super) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
     let text = read_pem(path)?;
     let certificates = CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>();
@@ -416,14 +427,15 @@ pub(super) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'stati
     Ok(certificates)
 }
 
-/// Reads all private keys of a file, of which there is at least one.
+/// Reads all private keys of a file. Fails if it has none.
 pub(super) fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, CredentialsError> {
     let text = read_pem(path)?;
-    let is_encrypted = text.windows(ENCRYPTED_MARKER.len()).any(|part| part == ENCRYPTED_MARKER);
     // The first key must be valid. An invalid one after it only ends the list.
-    let Err(error) = PrivateKeyDer::from_pem_slice(&text) else {
-        return Ok(PrivateKeyDer::pem_slice_iter(&text).map_while(Result::ok).collect());
+    let error = match PrivateKeyDer::from_pem_slice(&text) {
+        Ok(_first_key) => return Ok(PrivateKeyDer::pem_slice_iter(&text).map_while(Result::ok).collect()),
+        Err(error) => error,
     };
+    let is_encrypted = text.windows(ENCRYPTED_MARKER.len()).any(|part| part == ENCRYPTED_MARKER);
     let reason = if is_encrypted {
         "the private key is encrypted: decrypt it with `openssl pkey`, and keep the file secret".to_owned()
     } else if matches!(error, pem::Error::NoItemsFound) {
@@ -436,13 +448,15 @@ pub(super) fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, Cred
 
 /// Word in the header of a key that is protected by a passphrase, in all of its formats.
 const ENCRYPTED_MARKER: &[u8] = b"ENCRYPTED";
+/// The byte order marks of UTF-8, UTF-16LE and UTF-16BE.
+const BYTE_ORDER_MARKS: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
 
 pub(crate) fn unreadable(path: &Path, reason: String) -> CredentialsError {
     CredentialsError::Unreadable { path: redact_path(path), reason }
 }
 
 pub(crate) fn unwritable(path: &Path, error: &std::io::Error) -> CredentialsError {
-    // The error of a temporary file repeats its path.
+    // The message is redacted, too, because the error of a temporary file contains the path.
     CredentialsError::Unwritable { path: redact_path(path), reason: redact(&error.to_string()) }
 }
 

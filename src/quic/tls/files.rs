@@ -1,13 +1,16 @@
 //! Writes the files of certificates and keys.
 //!
-//! A running service reads such a file again, often as another user or through a link. So a file that is replaced keeps its
-//! owner, its mode and its links. It is replaced by a rename where that can keep them, and overwritten in place otherwise.
+//! A running service reloads such a file, often as another user or through a link. So a file that is replaced keeps its
+//! owner, its mode and its links. It is replaced atomically by a rename if that preserves all three, and is overwritten in
+//! place otherwise.
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
+
+use crate::base::primitives::to_u64;
 
 /// Maximum number of symbolic links that are followed, as in Linux.
 const SYMLINKS_MAX: usize = 40;
@@ -27,7 +30,9 @@ pub(crate) fn write_file(path: &Path, content: &[u8], visibility: Visibility) ->
     StagedFile::prepare(path, content, visibility)?.publish()
 }
 
-/// The next content of a file. Files that belong together are all prepared before the first one is published.
+/// A write in two phases: [`prepare`](Self::prepare) leaves the target unchanged, and [`publish`](Self::publish) changes it.
+///
+/// Files that belong together are all prepared before the first one is published.
 pub(super) struct StagedFile<'a> {
     /// The path after all symbolic links are followed.
     target: PathBuf,
@@ -40,7 +45,7 @@ enum WriteMethod {
     Rename(NamedTempFile),
     /// Overwrites the existing file.
     InPlace(File),
-    /// Opening the standard output by its path would lose its offset.
+    /// Writes to the open standard output. Reopening it by its path would overwrite a redirected file from the start.
     StandardOutput,
 }
 
@@ -57,11 +62,11 @@ impl<'a> StagedFile<'a> {
         };
         let target = follow_symlinks(path);
         let open_in_place = || File::options().write(true).open(path).map(WriteMethod::InPlace);
-        let must_keep_inode =
-            |metadata: &Metadata| !metadata.is_file() || platform::must_keep_inode(path, metadata);
         let method = if STANDARD_OUTPUT_PATHS.map(Path::new).contains(&path) {
             WriteMethod::StandardOutput
-        } else if existing_metadata.as_ref().is_some_and(must_keep_inode) {
+        } else if let Some(metadata) = &existing_metadata
+            && (!metadata.is_file() || platform::must_keep_inode(path, metadata))
+        {
             open_in_place()?
         } else {
             match write_temporary(&target, content, existing_metadata.as_ref(), visibility) {
@@ -77,24 +82,28 @@ impl<'a> StagedFile<'a> {
         let mut file = match self.method {
             WriteMethod::StandardOutput => return io::stdout().write_all(self.content),
             WriteMethod::InPlace(file) => file,
-            WriteMethod::Rename(file) => match file.persist(&self.target) {
+            WriteMethod::Rename(temp_file) => match temp_file.persist(&self.target) {
                 Ok(_) => return platform::sync_directory(directory_of(&self.target)),
                 Err(failure) if prevents_rename(&failure.error) => {
+                    // Fall back to overwriting in place.
                     File::options().write(true).open(&self.target)?
                 }
                 Err(failure) => return Err(failure.error),
             },
         };
         file.write_all(self.content)?;
+        // A pipe or a device can be neither truncated nor synced.
         if file.metadata()?.is_file() {
-            file.set_len(crate::base::primitives::to_u64(self.content.len()))?;
+            file.set_len(to_u64(self.content.len()))?;
             file.sync_all()?;
         }
         Ok(())
     }
 }
 
-/// Returns whether the directory, the owner or a mount of the file prevents its replacement.
+/// Returns whether an error rules out a rename, although overwriting the file in place may still work.
+///
+/// That is so if the directory is read-only, if the file belongs to another user, or if the file is a mount point.
 fn prevents_rename(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -138,7 +147,8 @@ mod platform {
 
     use super::{File, Metadata, NamedTempFile, Path, Visibility, io};
 
-    /// Returns whether a file is named by a descriptor, or has hard links or an access control list, which a new file would lack.
+    /// Returns whether a file must be overwritten in place, because a new file would lose its hard links or its access
+    /// control list (ACL), or because the path names an open file descriptor.
     pub(super) fn must_keep_inode(path: &Path, metadata: &Metadata) -> bool {
         let is_descriptor = ["/dev/stderr", "/dev/fd", "/proc"].iter().any(|prefix| path.starts_with(prefix));
         is_descriptor || metadata.nlink() > 1 || has_acl(path)
@@ -146,6 +156,7 @@ mod platform {
 
     #[cfg(target_os = "linux")]
     fn has_acl(path: &Path) -> bool {
+        // With an empty buffer, this only tests whether the attribute exists.
         rustix::fs::getxattr(path, "system.posix_acl_access", &mut [0_u8; 0]).is_ok()
     }
 
@@ -165,9 +176,9 @@ mod platform {
             tempfile::Builder::new().permissions(Permissions::from_mode(mode)).tempfile_in(directory)?;
         let Some(existing_metadata) = existing_metadata else { return Ok(file) };
         let created_metadata = file.as_file().metadata()?;
-        if (created_metadata.uid(), created_metadata.gid())
-            != (existing_metadata.uid(), existing_metadata.gid())
-        {
+        let has_same_owner = created_metadata.uid() == existing_metadata.uid()
+            && created_metadata.gid() == existing_metadata.gid();
+        if !has_same_owner {
             fchown(&file, Some(existing_metadata.uid()), Some(existing_metadata.gid()))?;
         }
         // An empty file that everyone can read comes from `touch` or a redirection. A key must not inherit its mode.
@@ -179,7 +190,7 @@ mod platform {
         Ok(file)
     }
 
-    /// Syncs a directory, unless this user may only write to it.
+    /// Syncs a directory. Does nothing if it cannot be opened, as when this user may write to it but not read it.
     pub(super) fn sync_directory(directory: &Path) -> io::Result<()> {
         let Ok(directory) = File::open(directory) else { return Ok(()) };
         directory.sync_all()
@@ -190,7 +201,7 @@ mod platform {
 mod platform {
     use super::{Metadata, NamedTempFile, Path, Visibility, io};
 
-    /// Any file may have an access control list.
+    /// On these platforms, any file may have an access control list, which a new file would lose.
     pub(super) fn must_keep_inode(_: &Path, _: &Metadata) -> bool {
         true
     }

@@ -44,6 +44,22 @@ pub struct Identity {
     pub cluster: ClusterName,
 }
 
+/// Everything that a certificate says about its holder.
+pub(in crate::quic) struct Holder {
+    /// The role and the cluster.
+    pub(in crate::quic) identity: Identity,
+    /// The name and the certificate ID, to which access rules and the audit log refer.
+    pub(in crate::quic) sender: Sender,
+}
+
+/// A DNS name of the form `<principal>.<cluster>.rivven`.
+#[derive(Debug, PartialEq)]
+struct ParsedDnsName {
+    /// A role with an optional name, such as `client` or `shop.client`.
+    principal: Principal,
+    identity: Identity,
+}
+
 /// The reason why a certificate does not identify a node, a client or an operator.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
@@ -70,13 +86,14 @@ impl Identity {
     ///
     /// Fails if the certificate cannot be parsed or contains no identity.
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Identity, IdentityError> {
-        holder_of(certificate).map(|(identity, _)| identity)
+        holder_of(certificate).map(|holder| holder.identity)
     }
 
     /// Returns the DNS names for a certificate with this identity.
     #[must_use]
     pub(in crate::quic) fn names(&self) -> Vec<String> {
-        dns_names_of(&self.caller.into(), &self.cluster)
+        let unnamed_principal = Principal::from(self.caller);
+        dns_names_of(&unnamed_principal, &self.cluster)
     }
 }
 
@@ -91,36 +108,32 @@ pub(super) fn dns_names_of(holder: &Principal, cluster: &ClusterName) -> Vec<Str
 
 /// Reads the role, the cluster, the name and the ID from a certificate. The caller must verify the chain.
 ///
-/// Releases before 0.1.3 know only unnamed principals, such as `client.demo.rivven`. So the first of those decides the role, if
-/// there is one.
-pub(in crate::quic) fn holder_of(
-    certificate: &CertificateDer<'_>,
-) -> Result<(Identity, Sender), IdentityError> {
-    let parsed = webpki::EndEntityCert::try_from(certificate)
+/// A certificate may list several principals. Releases before 0.1.3 know only unnamed ones, such as `client.demo.rivven`. So
+/// the first unnamed principal decides the role and the cluster, or else the first of all.
+pub(in crate::quic) fn holder_of(certificate: &CertificateDer<'_>) -> Result<Holder, IdentityError> {
+    let end_entity = webpki::EndEntityCert::try_from(certificate)
         .map_err(|error| IdentityError::Unreadable(error.to_string()))?;
-    let mut holders: Vec<(Principal, Identity)> =
-        parsed.valid_dns_names().filter_map(parse_dns_name).collect();
-    // Names are converted to lower case only as a fallback: earlier releases ignore most names in upper case, and must
-    // arrive at the same holder.
-    if holders.is_empty() {
-        holders
-            .extend(parsed.valid_dns_names().filter_map(|name| parse_dns_name(&name.to_ascii_lowercase())));
+    let mut candidates: Vec<ParsedDnsName> =
+        end_entity.valid_dns_names().filter_map(parse_dns_name).collect();
+    // DNS names are converted to lower case only as a fallback: earlier releases ignore most of those in upper case, and
+    // must arrive at the same holder.
+    if candidates.is_empty() {
+        let lowercase_names = end_entity.valid_dns_names().map(str::to_ascii_lowercase);
+        candidates.extend(lowercase_names.filter_map(|name| parse_dns_name(&name)));
     }
-    let first_unnamed = holders.iter().find(|(principal, _)| principal.name().is_none());
-    let Some((deciding_principal, identity)) = first_unnamed.or(holders.first()) else {
-        return Err(IdentityError::Nameless(parsed.valid_dns_names().map(str::to_owned).collect()));
+    let first_unnamed = candidates.iter().find(|candidate| candidate.principal.name().is_none());
+    let Some(chosen) = first_unnamed.or(candidates.first()) else {
+        return Err(IdentityError::Nameless(end_entity.valid_dns_names().map(str::to_owned).collect()));
     };
-    // The holder's name is that of the first named principal with the same role and cluster, if there is one.
-    let named_holder = holders
+    // The holder's name is that of the first named principal with the chosen role and cluster, if there is one.
+    let first_named = candidates
         .iter()
-        .find(|(principal, its_identity)| principal.name().is_some() && its_identity == identity);
-    let principal = match named_holder {
-        Some((named_principal, _)) => *named_principal,
-        None => *deciding_principal,
-    };
-    let key_hash = digest(&SHA256, &parsed.subject_public_key_info());
+        .find(|candidate| candidate.principal.name().is_some() && candidate.identity == chosen.identity);
+    let principal = first_named.unwrap_or(chosen).principal;
+    // The ID is the first 16 bytes of the hash of the public key.
+    let key_hash = digest(&SHA256, &end_entity.subject_public_key_info());
     let certificate_id = key_hash.as_ref().first_chunk().copied().map(CertificateId::from);
-    Ok((identity.clone(), Sender::new(principal, certificate_id)))
+    Ok(Holder { identity: chosen.identity.clone(), sender: Sender::new(principal, certificate_id) })
 }
 
 impl fmt::Display for Identity {
@@ -145,14 +158,18 @@ pub(in crate::quic) fn node_name(node: NodeId, cluster: &ClusterName) -> String 
     format!("node-{node}.{cluster}.{TOP_LEVEL_DOMAIN}")
 }
 
-/// Parses a DNS name of the form `<principal>.<cluster>.rivven`.
-fn parse_dns_name(name: &str) -> Option<(Principal, Identity)> {
-    let (prefix, cluster) = name.strip_suffix(TOP_LEVEL_DOMAIN)?.strip_suffix('.')?.rsplit_once('.')?;
-    let is_named = prefix.contains('.');
-    // DNS ignores case, so `Alice` must get the same access rules as `alice`.
-    let parsed = if is_named { prefix.to_ascii_lowercase().parse() } else { prefix.parse() };
-    let principal: Principal = parsed.ok()?;
-    Some((principal, Identity { caller: principal.role(), cluster: cluster.parse().ok()? }))
+/// Returns `None` for a DNS name that names no principal.
+fn parse_dns_name(dns_name: &str) -> Option<ParsedDnsName> {
+    let subdomain = dns_name.strip_suffix(TOP_LEVEL_DOMAIN)?.strip_suffix('.')?;
+    let (principal_text, cluster_text) = subdomain.rsplit_once('.')?;
+    let is_named = principal_text.contains('.');
+    // DNS ignores case, so `Alice` must get the same access rules as `alice`. An unnamed principal keeps its case, as in
+    // earlier releases.
+    let parse_result =
+        if is_named { principal_text.to_ascii_lowercase().parse() } else { principal_text.parse() };
+    let principal: Principal = parse_result.ok()?;
+    let identity = Identity { caller: principal.role(), cluster: cluster_text.parse().ok()? };
+    Some(ParsedDnsName { principal, identity })
 }
 
 #[cfg(test)]
@@ -168,7 +185,7 @@ mod tests {
         let holder = |names: &[&str]| {
             let names: Vec<String> = names.iter().map(|name| format!("{name}.demo.rivven")).collect();
             let certificate = rcgen::generate_simple_self_signed(names).unwrap().cert;
-            holder_of(certificate.der()).map(|(_, sender)| sender.principal.to_string()).ok()
+            holder_of(certificate.der()).map(|holder| holder.sender.principal.to_string()).ok()
         };
         assert_eq!(holder(&["Shop.client"]).unwrap(), "shop.client");
         assert_eq!(holder(&["OPERATOR"]).unwrap(), "operator");
@@ -182,7 +199,8 @@ mod tests {
     fn identity_round_trips_through_dns_names() {
         for caller in [Caller::Node(NodeId::new(3).unwrap()), Caller::Client, Caller::Operator] {
             let names = identity(caller).names();
-            assert_eq!(parse_dns_name(&names[0]), Some((caller.into(), identity(caller))));
+            let expected = ParsedDnsName { principal: caller.into(), identity: identity(caller) };
+            assert_eq!(parse_dns_name(&names[0]), Some(expected));
         }
     }
 

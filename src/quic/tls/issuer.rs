@@ -1,8 +1,8 @@
 //! Signs certificates with the key of any CA, and verifies each one before it is used.
 //!
 //! rcgen builds the certificate, but cannot sign for every CA. It re-encodes the issuer's name, which loses repeated and
-//! multi-valued attributes, and with ring it reads only PKCS #8. So this module copies the name byte for byte, and signs
-//! through rustls.
+//! multi-valued attributes, and with the ring backend it reads only keys in PKCS #8. So this module copies the issuer's name
+//! byte for byte, and signs through rustls.
 
 use core::time::Duration;
 
@@ -14,25 +14,26 @@ use webpki::{EndEntityCert, KeyUsage};
 use x509_parser::prelude::X509Certificate;
 
 use super::credentials::{
-    CredentialsError, claims_issuer, expiry_unix_secs, is_self_signed, matches_private_key, parse,
+    CredentialsError, claims_issuer, expiry_unix_secs, is_self_signed, matches_private_key, parse_certificate,
 };
 use super::provider::crypto_provider;
 
-/// The signatures that all peers can verify.
+/// The signature algorithms that all peers can verify, each as rustls and as rcgen name it.
 static ALGORITHMS: [(SignatureScheme, &SignatureAlgorithm); 4] = [
     (SignatureScheme::ED25519, &rcgen::PKCS_ED25519),
     (SignatureScheme::ECDSA_NISTP256_SHA256, &rcgen::PKCS_ECDSA_P256_SHA256),
     (SignatureScheme::ECDSA_NISTP384_SHA384, &rcgen::PKCS_ECDSA_P384_SHA384),
     (SignatureScheme::RSA_PKCS1_SHA256, &rcgen::PKCS_RSA_SHA256),
 ];
-/// The signatures that only aws-lc-rs has.
+/// The signature algorithms that only the aws-lc-rs backend supports.
 static EXTRA_ALGORITHMS: &[(SignatureScheme, &SignatureAlgorithm)] = &[
     #[cfg(feature = "quic-aws-lc-rs")]
     (SignatureScheme::ECDSA_NISTP521_SHA512, &rcgen::PKCS_ECDSA_P521_SHA512),
 ];
-/// Position of the issuer's name in a certificate, after the version, the serial number and the algorithm (RFC 5280 §4.1).
+/// Position of the issuer's name among the to-be-signed (TBS) fields of a certificate. It follows the version, the serial
+/// number and the algorithm (RFC 5280 §4.1).
 const ISSUER_FIELD_INDEX: usize = 3;
-/// Positions of the signed fields (`tbsCertificate`) and of the signature in a certificate.
+/// Positions among the three parts of a certificate: the TBS fields, the algorithm and the signature.
 const TBS_PART_INDEX: usize = 0;
 const SIGNATURE_PART_INDEX: usize = 2;
 
@@ -43,7 +44,7 @@ pub(super) struct Issuer {
     pub(super) chain: Vec<CertificateDer<'static>>,
 }
 
-/// The reason why a key and some certificates are no CA.
+/// The reason why a key and a set of certificates do not form a CA. In the messages, "it" is the file at fault.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum IssuerError {
     #[error(
@@ -59,7 +60,9 @@ pub(super) enum IssuerError {
 }
 
 impl Issuer {
-    /// Finds the chain of a key among certificates in any order. Of two for the same key, the one that lasts longer counts.
+    /// Builds the chain from the certificate of `key` up towards its root. `certificates` may be in any order.
+    ///
+    /// Where several certificates match, the one that expires last is used.
     pub(super) fn new(
         key: PrivateKeyDer<'static>,
         mut certificates: Vec<CertificateDer<'static>>,
@@ -83,21 +86,21 @@ impl Issuer {
         }
         let issuing_ca = chain.first().ok_or(IssuerError::NoCertificate)?;
         let is_authority =
-            is_self_signed(issuing_ca) || parse(issuing_ca).is_some_and(|parsed| parsed.is_ca());
+            is_self_signed(issuing_ca) || parse_certificate(issuing_ca).is_some_and(|parsed| parsed.is_ca());
         if !is_authority {
             return Err(IssuerError::NotACa);
         }
         Ok(Issuer { key, chain })
     }
 
-    /// Returns the certificate of the highest CA that is known.
+    /// Returns the last certificate of the chain, which is the root CA unless the chain is incomplete.
     pub(super) fn top_ca(&self) -> &CertificateDer<'static> {
         &self.chain[self.chain.len() - 1]
     }
 
     /// Checks that all CAs of the chain are valid by the system's clock.
     pub(super) fn check_dates(&self) -> Result<(), CredentialsError> {
-        for authority in self.chain.iter().filter_map(|der| parse(der)) {
+        for authority in self.chain.iter().filter_map(|der| parse_certificate(der)) {
             let validity = authority.validity();
             if !validity.is_valid() {
                 return Err(CredentialsError::Authority(format!(
@@ -120,17 +123,19 @@ impl Issuer {
         subject_key: &impl PublicKeyData,
         trust_anchor: &CertificateDer<'_>,
     ) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
-        let authorities: Vec<X509Certificate<'_>> = self.chain.iter().filter_map(|der| parse(der)).collect();
+        let authorities: Vec<X509Certificate<'_>> =
+            self.chain.iter().filter_map(|der| parse_certificate(der)).collect();
         let issuing_ca = authorities.first().ok_or(rcgen::Error::CouldNotParseCertificate)?;
         let (signer, algorithm) = signer_of(&self.key).ok_or(rcgen::Error::CouldNotParseKeyPair)?;
-        let expiries = authorities.iter().map(|authority| authority.validity().not_after.to_datetime());
-        let earliest_expiry = expiries.fold(params.not_after, Ord::min);
-        params.not_after = earliest_expiry.max(params.not_before);
+        for authority in &authorities {
+            params.not_after = params.not_after.min(authority.validity().not_after.to_datetime());
+        }
+        // The validity must not end before it begins.
+        params.not_after = params.not_after.max(params.not_before);
         // The draft lacks the issuer's name and a signature. Both are filled in below.
-        let draft = params.signed_by(
-            subject_key,
-            &rcgen::Issuer::new(CertificateParams::default(), PlaceholderSigner(algorithm)),
-        )?;
+        let placeholder_issuer =
+            rcgen::Issuer::new(CertificateParams::default(), PlaceholderSigner { algorithm });
+        let draft = params.signed_by(subject_key, &placeholder_issuer)?;
         let mut certificate_parts = split_der_sequence(draft.der())?;
         let mut tbs_fields = split_der_sequence(&certificate_parts[TBS_PART_INDEX])?;
         tbs_fields[ISSUER_FIELD_INDEX] = issuing_ca.subject().as_raw().to_vec();
@@ -141,9 +146,10 @@ impl Issuer {
         let signature_bits = signature.len() * 8;
         certificate_parts[SIGNATURE_PART_INDEX] =
             yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature, signature_bits));
-        let intermediates = self.chain.iter().filter(|authority| !is_self_signed(authority)).cloned();
-        let chain: Vec<_> =
-            [join_der_sequence(&certificate_parts).into()].into_iter().chain(intermediates).collect();
+        let leaf = CertificateDer::from(join_der_sequence(&certificate_parts));
+        let intermediates = self.chain.iter().filter(|authority| !is_self_signed(authority));
+        let mut chain = vec![leaf];
+        chain.extend(intermediates.cloned());
         let mut usages = vec![KeyUsage::client_auth()];
         if params.extended_key_usages.contains(&rcgen::ExtendedKeyUsagePurpose::ServerAuth) {
             usages.push(KeyUsage::server_auth());
@@ -162,16 +168,17 @@ impl Issuer {
     }
 }
 
-/// Verifies a chain as of its last second, which needs no clock.
+/// Verifies a chain at the instant at which its leaf expires, so that the result does not depend on a clock.
 fn verify(
     chain: &[CertificateDer<'_>],
     trust_anchor: &CertificateDer<'_>,
     usage: KeyUsage,
 ) -> Result<(), webpki::Error> {
-    let end_entity = EndEntityCert::try_from(&chain[0])?;
+    let leaf = &chain[0];
+    let end_entity = EndEntityCert::try_from(leaf)?;
     let anchors = [webpki::anchor_from_trusted_cert(trust_anchor)?];
-    let time =
-        UnixTime::since_unix_epoch(Duration::from_secs(expiry_unix_secs(&chain[0]).unwrap_or_default()));
+    let leaf_expiry = Duration::from_secs(expiry_unix_secs(leaf).unwrap_or_default());
+    let time = UnixTime::since_unix_epoch(leaf_expiry);
     let algorithms = crypto_provider().signature_verification_algorithms.all;
     let intermediates = &chain[1..];
     let revocation_options = None;
@@ -190,9 +197,9 @@ fn verify(
 
 /// Returns a signer for the first algorithm that suits the key, with that algorithm.
 fn signer_of(key: &PrivateKeyDer<'_>) -> Option<(Box<dyn Signer>, &'static SignatureAlgorithm)> {
-    let key = crypto_provider().key_provider.load_private_key(key.clone_key()).ok()?;
+    let signing_key = crypto_provider().key_provider.load_private_key(key.clone_key()).ok()?;
     for (scheme, algorithm) in ALGORITHMS.iter().chain(EXTRA_ALGORITHMS) {
-        if let Some(signer) = key.choose_scheme(&[*scheme]) {
+        if let Some(signer) = signing_key.choose_scheme(&[*scheme]) {
             return Some((signer, *algorithm));
         }
     }
@@ -216,8 +223,10 @@ fn join_der_sequence(elements: &[Vec<u8>]) -> Vec<u8> {
     })
 }
 
-/// Makes rcgen name an algorithm, and leave the signature empty.
-struct PlaceholderSigner(&'static SignatureAlgorithm);
+/// A signer without a key. It makes rcgen write `algorithm` into the certificate, and leave the signature empty.
+struct PlaceholderSigner {
+    algorithm: &'static SignatureAlgorithm,
+}
 
 impl PublicKeyData for PlaceholderSigner {
     fn der_bytes(&self) -> &[u8] {
@@ -225,7 +234,7 @@ impl PublicKeyData for PlaceholderSigner {
     }
 
     fn algorithm(&self) -> &'static SignatureAlgorithm {
-        self.0
+        self.algorithm
     }
 }
 

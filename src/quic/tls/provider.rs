@@ -1,4 +1,4 @@
-//! Chooses the crypto provider of TLS. This crate never installs one for the process.
+//! Chooses the crypto provider of TLS. This crate never installs a process-wide default.
 
 use std::sync::Arc;
 
@@ -7,18 +7,18 @@ use rustls::{CipherSuite, SignatureScheme};
 
 /// Returns the provider that the application has installed, or else the one that the Cargo features select.
 pub(in crate::quic) fn crypto_provider() -> Arc<CryptoProvider> {
-    match CryptoProvider::get_default() {
-        // An application that was written for ring may have installed any provider for its other connections.
-        Some(installed) if cfg!(not(feature = "quic-aws-lc-rs")) && !supports_quic_and_ed25519(installed) => {
-            tracing::warn!("the installed crypto provider lacks QUIC or Ed25519, so this endpoint uses ring");
-            Arc::new(built_in_provider())
-        }
-        Some(installed) => Arc::clone(installed),
-        None => Arc::new(built_in_provider()),
+    let Some(installed) = CryptoProvider::get_default() else { return Arc::new(built_in_provider()) };
+    // An application that builds this crate with ring may have installed an unsuitable provider for its other connections.
+    // With aws-lc-rs, the installed provider is always used.
+    let is_built_with_ring = cfg!(not(feature = "quic-aws-lc-rs"));
+    if is_built_with_ring && !supports_quic_and_ed25519(installed) {
+        tracing::warn!("the installed crypto provider lacks QUIC or Ed25519, so this endpoint uses ring");
+        return Arc::new(built_in_provider());
     }
+    Arc::clone(installed)
 }
 
-/// Returns whether a provider has the cipher of QUIC's first packets (RFC 9001 §5), and the keys of this crate's CA.
+/// Checks for the cipher suite of QUIC's Initial packets (RFC 9001 §5), and for Ed25519, with which this crate's CA signs.
 fn supports_quic_and_ed25519(provider: &CryptoProvider) -> bool {
     let mut suites = provider.cipher_suites.iter().filter_map(|suite| suite.tls13());
     let has_initial_cipher = suites
@@ -28,6 +28,7 @@ fn supports_quic_and_ed25519(provider: &CryptoProvider) -> bool {
     has_initial_cipher && has_ed25519
 }
 
+/// Returns the provider that the Cargo features select.
 #[cfg_attr(
     not(feature = "quic-aws-lc-rs"),
     expect(deprecated, reason = "ring has no post-quantum key exchange")

@@ -1,4 +1,4 @@
-//! The text of a join token, and the keys in it.
+//! The text format of a join token, and the key pair that is derived from its secret.
 //!
 //! ```text
 //!   rivven1-<cluster>-<hash of the authority's public key, 160 bits>-<secret, 160 bits><checksum, 16 bits>
@@ -17,7 +17,7 @@ use crate::cluster_state::enrollment::{AuthorityHash, PublicKey, token_id};
 const PREFIX: &str = "rivven1-";
 const CHECKSUM_BYTES: usize = 2;
 
-/// The seed of a token's key pair.
+/// The random part of a token. Its SHA-256 hash is the seed of the token's Ed25519 key pair.
 pub(in crate::quic) type Secret = [u8; 20];
 
 /// A secret that lets a new node join a cluster and get a certificate.
@@ -27,6 +27,7 @@ pub(in crate::quic) type Secret = [u8; 20];
 #[derive(Clone, Eq, PartialEq)]
 pub struct JoinToken {
     pub(crate) cluster: ClusterName,
+    /// Pins the cluster's CA, so that the joining node can authenticate the cluster.
     pub(crate) authority: AuthorityHash,
     secret: Secret,
 }
@@ -43,7 +44,7 @@ impl JoinToken {
 
     #[cfg(any(test, feature = "config-base"))]
     pub(crate) fn generate(cluster: ClusterName, authority: AuthorityHash) -> std::io::Result<JoinToken> {
-        let mut secret = [0; 20];
+        let mut secret = Secret::default();
         getrandom::fill(&mut secret)?;
         Ok(JoinToken { cluster, authority, secret })
     }
@@ -54,7 +55,7 @@ impl JoinToken {
         token_id(&self.public_key())
     }
 
-    /// Checks that the authority which the token names is among those that these credentials trust.
+    /// Returns whether `credentials` trust the CA that this token pins.
     #[cfg(feature = "config-base")]
     pub(crate) fn is_trusted_by(&self, credentials: &super::credentials::Credentials) -> bool {
         credentials.authorities.iter().any(|authority| authority_hash(authority) == Some(self.authority))
@@ -65,8 +66,9 @@ impl JoinToken {
     }
 
     pub(in crate::quic) fn key_pair(&self) -> Ed25519KeyPair {
-        Ed25519KeyPair::from_seed_unchecked(digest(&SHA256, &self.secret).as_ref())
-            .expect("a seed of 32 bytes")
+        let seed = digest(&SHA256, &self.secret);
+        // "Unchecked" means that there is no separate public key to compare with.
+        Ed25519KeyPair::from_seed_unchecked(seed.as_ref()).expect("a seed of 32 bytes")
     }
 }
 
@@ -89,13 +91,13 @@ impl FromStr for JoinToken {
     type Err = MalformedToken;
 
     /// Parses a token, ignoring any whitespace that a terminal or an editor has added, and any text around it, such as
-    /// quotes or the other output of `init`.
+    /// quotes or the other output of `rivven-cluster init`.
     fn from_str(text: &str) -> Result<JoinToken, MalformedToken> {
         let without_whitespace: String = text.split_whitespace().collect();
         if let Some(token) = find_token(&without_whitespace) {
             return Ok(token);
         }
-        // A word after the token would have become a part of it.
+        // Removing the whitespace also joins a following word to the token, so try each word by itself.
         text.split_whitespace().find_map(find_token).ok_or(MalformedToken)
     }
 }
@@ -106,16 +108,26 @@ fn find_token(text: &str) -> Option<JoinToken> {
     let is_delimiter = |character: char| !character.is_ascii_alphanumeric() && character != '-';
     let token_text = text[start..].split(is_delimiter).next()?;
     // The name of the cluster may contain hyphens, so the parts are read from the end.
-    let mut parts = token_text.strip_prefix(PREFIX)?.rsplitn(3, '-');
-    let secret = *hex::decode(parts.next()?).ok()?.first_chunk()?;
-    let authority = *hex::decode(parts.next()?).ok()?.first_chunk()?;
-    let token = JoinToken { cluster: parts.next()?.parse().ok()?, authority, secret };
+    let (cluster_and_authority, secret_and_checksum) = token_text.strip_prefix(PREFIX)?.rsplit_once('-')?;
+    let (cluster_text, authority_hex) = cluster_and_authority.rsplit_once('-')?;
+    let token = JoinToken {
+        cluster: cluster_text.parse().ok()?,
+        authority: decode_hex_prefix(authority_hex)?,
+        secret: decode_hex_prefix(secret_and_checksum)?,
+    };
+    // Formatting recomputes the checksum.
     let has_valid_checksum = token.to_string() == token_text;
     has_valid_checksum.then_some(token)
 }
 
-/// Returns the hash by which tokens name an authority. It stays the same if the certificate is renewed with the same
-/// key.
+/// Decodes hexadecimal text, and returns its first `N` bytes.
+fn decode_hex_prefix<const N: usize>(text: &str) -> Option<[u8; N]> {
+    hex::decode(text).ok()?.first_chunk().copied()
+}
+
+/// Returns the hash with which tokens pin a CA: the first 160 bits of the SHA-256 hash of its public key.
+///
+/// It stays the same if the certificate is renewed with the same key.
 pub(in crate::quic) fn authority_hash(certificate: &CertificateDer<'_>) -> Option<AuthorityHash> {
     let anchor = webpki::anchor_from_trusted_cert(certificate).ok()?;
     digest(&SHA256, &anchor.subject_public_key_info).as_ref().first_chunk().copied()

@@ -77,9 +77,9 @@ impl ClientCertVerifier for ExpiryRecorder {
             && let Some(not_after_secs) = expiry_unix_secs(end_entity)
             && not_after_secs < now.as_secs()
             && verify_at(UnixTime::since_unix_epoch(Duration::from_secs(not_after_secs))).is_ok()
-            && let Ok((_identity, holder)) = holder_of(end_entity)
+            && let Ok(holder) = holder_of(end_entity)
         {
-            self.expired_holder.get_or_init(|| holder);
+            self.expired_holder.get_or_init(|| holder.sender);
         }
         verdict
     }
