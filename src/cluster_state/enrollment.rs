@@ -51,6 +51,7 @@ struct JoinToken {
     /// The CA that the token pins: the only one that the joining node trusts.
     authority: AuthorityHash,
     /// Cluster time of the expiry, as a duration since bootstrap. All other times in this file have the same origin.
+    #[serde(rename = "expires")]
     expires_at: Duration,
     uses_left: u32,
     admitted: Vec<NodeId>,
@@ -72,11 +73,13 @@ pub(crate) struct JoiningNode {
 /// The record of a join that has begun, from the use of a token until it is closed or expires.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Admission {
+    #[serde(rename = "newcomer")]
     pub(crate) joiner: JoiningNode,
     /// The CA that the node's token pins.
     pub(crate) authority: AuthorityHash,
     /// The node's certificate. `None` until a holder of the CA key has signed it.
     pub(crate) certificate: Option<Vec<u8>>,
+    #[serde(rename = "expires")]
     expires_at: Duration,
 }
 

@@ -81,6 +81,7 @@ pub(crate) enum Origin {
 pub(crate) struct GenerationInfo {
     pub(crate) generation: Generation,
     pub(crate) origin: Origin,
+    #[serde(rename = "loss")]
     pub(crate) forced_recovery: Option<ForcedRecovery>,
 }
 
@@ -92,6 +93,7 @@ pub(crate) struct ForcedRecovery {
     /// Cluster time of the recovery.
     at: ClusterTime,
     /// The other members at that time, with their addresses.
+    #[serde(rename = "former")]
     pub(crate) former_members: SortedMap<NodeId, PeerName>,
     /// Highest node ID that the lost log may have assigned, if the cluster assigns IDs itself.
     pub(crate) last_assigned: Option<NodeId>,

@@ -96,14 +96,18 @@ impl fmt::Display for Retention {
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Chunks {
     /// The chunks, in the order of the log.
+    #[serde(rename = "all")]
     chunks: VecDeque<Chunk>,
     /// Total size of the chunks.
     bytes: u64,
     /// Highest timestamp of any batch, or [`NO_TIMESTAMP_YET`].
+    #[serde(rename = "newest")]
     newest_timestamp: WallSeconds,
     /// Timestamp of the last batch that has one. It is below `newest_timestamp` after a clock was set back.
+    #[serde(rename = "last")]
     last_timestamp: WallSeconds,
     /// Earliest timestamp in the log, or `None` if no batch has had one.
+    #[serde(rename = "oldest")]
     oldest_timestamp: Option<WallSeconds>,
 }
 
@@ -119,13 +123,16 @@ struct Chunk {
     bytes: u64,
     /// Timestamp of its first batch. If timestamps fall right after this chunk, it holds the timestamp of the chunk's last batch
     /// instead, so that the peak is remembered.
+    #[serde(rename = "began")]
     first_timestamp: WallSeconds,
     /// Time at which its last record was written, if known.
+    #[serde(rename = "latest")]
     last_written_at: WallSeconds,
     /// Evidence of a wrong clock: the lowest timestamp earlier in the log that exceeds this chunk's by more than
     /// [`CLOCK_SKEW_SECONDS_MAX`]. It is [`NO_CONTRADICTION`] if there is none.
     contradicted_by: WallSeconds,
     /// Time at which this process received its last batch, or `None` until [`Chunks::mark_received`] is called.
+    #[serde(rename = "known")]
     received_at: Option<Instant>,
 }
 

@@ -13,6 +13,7 @@ mod node_allocations;
 mod placement;
 mod quic;
 mod raft;
+mod serialized_names;
 mod sans_io;
 mod shared_map;
 mod state_on_disk;

@@ -72,6 +72,7 @@ pub struct ClusterState {
     /// Access restrictions and revocations.
     policy: Policy,
     /// The current generation (recovery epoch) and how it began, from feature level 6 on.
+    #[serde(rename = "descent")]
     generation_info: Option<GenerationInfo>,
     /// Later generations that have run at the same time as this one (split brain).
     coexistence: Coexistence,

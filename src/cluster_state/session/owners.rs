@@ -37,10 +37,12 @@ pub(super) enum Permission {
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Owners {
     /// The owner of each session, as far as the log has recorded it.
+    #[serde(rename = "names")]
     owner_by_session: SharedMap<LogIndex, Principal>,
     /// The sessions that are ended or claimed.
     exceptions: Exceptions,
     /// Number of the sessions of each owner, without those that an operator has ended.
+    #[serde(rename = "counts")]
     session_count_by_owner: SharedMap<Principal, usize>,
 }
 
@@ -48,8 +50,10 @@ pub(crate) struct Owners {
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Exceptions {
     /// The set of sessions that an operator has ended. They stay in the table until they expire, but cannot be used.
+    #[serde(rename = "ended")]
     ended_by_operator: SharedMap<LogIndex, ()>,
     /// The restricted client that has claimed each session without an owner.
+    #[serde(rename = "claims")]
     claimant_by_session: SharedMap<LogIndex, Principal>,
 }
 

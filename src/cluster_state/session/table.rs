@@ -126,6 +126,7 @@ pub struct Sessions {
     /// The open sessions by ID. A snapshot in progress shares them, and a change copies the session (copy-on-write).
     pub(super) open: SharedMap<LogIndex, Arc<Session>>,
     /// The expiry time and ID of each open session, as an ordered set.
+    #[serde(rename = "by_end")]
     pub(super) by_expiry: SharedMap<(ClusterTime, LogIndex), ()>,
     pub(crate) owners: Owners,
 }
@@ -141,14 +142,18 @@ pub(super) struct StoredAnswer {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Session {
     /// Lifetime in milliseconds.
+    #[serde(rename = "lifetime")]
     pub(super) lifetime_ms: u64,
     /// Time at which the session expires unless it is used before.
+    #[serde(rename = "ends")]
     pub(super) expires_at: ClusterTime,
     /// Lowest sequence number that may still be executed or answered.
+    #[serde(rename = "oldest")]
     pub(super) oldest_number: u64,
     /// Cached responses, by sequence number.
     pub(super) answers: SortedMap<u64, StoredAnswer>,
     /// Total length of the answers in bytes.
+    #[serde(rename = "bytes")]
     pub(super) cached_bytes: usize,
 }
 

@@ -55,8 +55,10 @@ const UNCOMMITTED_BATCHES_MAX: usize = 1024;
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Producers {
     /// The batches of each producer, the oldest first.
+    #[serde(rename = "of")]
     by_producer: SortedMap<ProducerId, VecDeque<Written>>,
     /// Producers by the first offset of their last batch.
+    #[serde(rename = "last")]
     by_last_offset: SortedMap<Offset, ProducerId>,
 }
 
