@@ -1,4 +1,7 @@
-//! Two local networks without delay, and the link between them: a bandwidth, a delay, and a queue that drops its tail.
+//! A simulated network for quinn: two LANs, called *near* and *far*, and one link between them.
+//!
+//! Within a LAN, a datagram arrives at once. The link has a bandwidth, a delay, and a tail-drop queue in each direction.
+//! `Instant` is tokio's here, and `time::Instant` is the library's.
 
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker, ready};
@@ -32,7 +35,7 @@ const MTU_BYTES: u64 = 1500;
 /// Bytes that the link's queue holds in addition to what it transmits within its maximum queueing delay.
 const QUEUE_EXTRA_BYTES: u64 = 32 * 1024;
 
-/// Runs a world on a runtime whose clock is paused.
+/// Runs a world with seeded entropy on a runtime whose clock is paused, so that time advances only while all tasks wait.
 pub(super) fn run_paused<T>(seed: Seed, world: impl Future<Output = T>) -> T {
     entropy::begin(seed);
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
@@ -43,16 +46,26 @@ pub(super) fn run_paused<T>(seed: Seed, world: impl Future<Output = T>) -> T {
 
 /// The network of a run, with its DNS and its clock.
 #[derive(Clone, Debug)]
-pub(super) struct Wire(Arc<Mutex<State>>);
+pub(super) struct Wire {
+    state: Arc<Mutex<State>>,
+}
+
+/// A direction of the link.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Direction {
+    ToNear,
+    ToFar,
+}
 
 #[derive(Debug)]
 struct State {
     seed: Seed,
     started_at: Instant,
     socket_count: u64,
+    /// Bandwidth of each direction of the link, in Mbit/s.
     bandwidth_mbps: u64,
     one_way_delay: Duration,
-    /// Longest time for which a packet waits.
+    /// Capacity of the link's queue, as the time that it takes to drain. [`QUEUE_EXTRA_BYTES`] come on top.
     queue_delay_max: Duration,
     /// Time until which the link is busy toward the near network.
     to_near_busy_until: Instant,
@@ -68,15 +81,23 @@ struct State {
 /// The traffic of one host of the near network in one direction of the link.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct Flow {
-    to_far: bool,
+    direction: Direction,
     near_host: IpAddr,
 }
 
+/// The datagrams that are on their way to one socket, or that it has not read yet.
 #[derive(Debug, Default)]
 struct Mailbox {
-    /// Datagrams by their times of arrival and their sequence numbers.
-    datagrams: SortedMap<(Instant, u64), Datagram>,
+    datagrams: SortedMap<Arrival, Datagram>,
     waker: Option<Waker>,
+}
+
+/// Position of a datagram in a mailbox.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+struct Arrival {
+    at: Instant,
+    /// Orders the datagrams that arrive at the same time.
+    sequence_number: u64,
 }
 
 #[derive(Debug)]
@@ -109,7 +130,7 @@ impl Wire {
     ) -> Wire {
         let one_way_delay = round_trip / 2;
         let now = Instant::now();
-        Wire(Arc::new(Mutex::new(State {
+        let state = State {
             seed,
             started_at: Instant::now(),
             socket_count: 0,
@@ -121,12 +142,15 @@ impl Wire {
             sent_bytes: SortedMap::new(),
             mailboxes: SortedMap::new(),
             datagram_count: 0,
-        })))
+        };
+        Wire { state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Returns an environment with a new socket that receives at `address`. `bound_address` is the same address, or a wildcard.
+    /// Returns an environment with a new socket that receives at `address`.
+    ///
+    /// `bound_address` is the same address, or a wildcard.
     pub(super) fn environment(&self, address: SocketAddr, bound_address: SocketAddr) -> Environment {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         state.socket_count += 1;
         state.mailboxes.insert(address, Mailbox::default());
         let timer = Mutex::new(Box::pin(sleep_until(Instant::now())));
@@ -141,44 +165,44 @@ impl Wire {
     }
 
     pub(super) fn datagram_count(&self) -> u64 {
-        lock(&self.0).datagram_count
+        lock(&self.state).datagram_count
     }
 
-    /// Returns the bytes that were sent to the far or to the near network, including dropped ones.
-    pub(super) fn sent_bytes(&self, to_far: bool) -> u64 {
-        lock(&self.0)
+    /// Returns the bytes that were sent to the link in one direction, including dropped ones.
+    pub(super) fn sent_bytes(&self, direction: Direction) -> u64 {
+        lock(&self.state)
             .sent_bytes
             .iter()
-            .filter(|(flow, _)| flow.to_far == to_far)
+            .filter(|(flow, _)| flow.direction == direction)
             .map(|(_, bytes)| bytes)
             .sum()
     }
 
     /// Like [`Wire::sent_bytes`], but only for the traffic from or to one host of the near network.
-    pub(super) fn sent_bytes_of(&self, to_far: bool, near_host: IpAddr) -> u64 {
-        lock(&self.0).sent_bytes.get(&Flow { to_far, near_host }).copied().unwrap_or_default()
+    pub(super) fn sent_bytes_of(&self, direction: Direction, near_host: IpAddr) -> u64 {
+        lock(&self.state).sent_bytes.get(&Flow { direction, near_host }).copied().unwrap_or_default()
     }
 }
 
 impl Clock for Wire {
     fn now(&self) -> time::Instant {
-        time::Instant::ORIGIN + lock(&self.0).started_at.elapsed()
+        time::Instant::ORIGIN + lock(&self.state).started_at.elapsed()
     }
 
     fn wake_at(&self, at: time::Instant) -> Instant {
-        lock(&self.0).started_at + at.saturating_since(time::Instant::ORIGIN)
+        lock(&self.state).started_at + at.saturating_since(time::Instant::ORIGIN)
     }
 
     fn wall(&self) -> WallSeconds {
         WallSeconds(u32::try_from(WALL_START_SECONDS).expect("the wall clock starts before 2106"))
-            .plus(lock(&self.0).started_at.elapsed())
+            .plus(lock(&self.state).started_at.elapsed())
     }
 }
 
 impl Resolver for Wire {
     fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
         let addresses = match name.as_str() {
-            ALL_SOCKETS_NAME => Ok(lock(&self.0).mailboxes.keys().copied().collect()),
+            ALL_SOCKETS_NAME => Ok(lock(&self.state).mailboxes.keys().copied().collect()),
             literal => literal.parse().map(|address| vec![address]).map_err(io::Error::other),
         };
         Box::pin(async { addresses })
@@ -186,17 +210,20 @@ impl Resolver for Wire {
 }
 
 impl State {
-    /// Returns when a packet arrives on the other side, unless it is dropped.
-    fn enqueue_on_link(&mut self, to_far: bool, bytes: u64) -> Option<Instant> {
+    /// Queues a packet on the link. Returns when it arrives on the other side, or `None` if it is dropped.
+    fn enqueue_on_link(&mut self, direction: Direction, packet_bytes: u64) -> Option<Instant> {
         let now = Instant::now();
         // At 1 Mbit/s, a byte takes 8,000 ns.
         let transmission_time = |bytes: u64| Duration::from_nanos(bytes * 8000 / self.bandwidth_mbps);
-        let busy_until = if to_far { &mut self.to_far_busy_until } else { &mut self.to_near_busy_until };
+        let busy_until = match direction {
+            Direction::ToNear => &mut self.to_near_busy_until,
+            Direction::ToFar => &mut self.to_far_busy_until,
+        };
         let is_queue_full = *busy_until > now + transmission_time(QUEUE_EXTRA_BYTES) + self.queue_delay_max;
-        if bytes > MTU_BYTES || is_queue_full {
+        if packet_bytes > MTU_BYTES || is_queue_full {
             return None;
         }
-        *busy_until = now.max(*busy_until) + transmission_time(bytes);
+        *busy_until = now.max(*busy_until) + transmission_time(packet_bytes);
         Some(*busy_until + self.one_way_delay)
     }
 }
@@ -207,18 +234,19 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let state = &mut *lock(&self.wire.0);
+        let state = &mut *lock(&self.wire.state);
         let to = transmit.destination;
-        let bytes = IP_AND_UDP_HEADER_BYTES + to_u64(transmit.contents.len());
+        let packet_bytes = IP_AND_UDP_HEADER_BYTES + to_u64(transmit.contents.len());
         let arrives_at = if is_far(to) == is_far(self.address) {
             Some(Instant::now())
         } else {
-            let near_address = if is_far(to) { self.address } else { to };
-            *state
-                .sent_bytes
-                .entry(Flow { to_far: is_far(to), near_host: near_address.ip() })
-                .or_default() += bytes;
-            state.enqueue_on_link(is_far(to), bytes)
+            let flow = if is_far(to) {
+                Flow { direction: Direction::ToFar, near_host: self.address.ip() }
+            } else {
+                Flow { direction: Direction::ToNear, near_host: to.ip() }
+            };
+            *state.sent_bytes.entry(flow).or_default() += packet_bytes;
+            state.enqueue_on_link(flow.direction, packet_bytes)
         };
         if let Some(arrives_at) = arrives_at
             && let Some(mailbox) = state.mailboxes.get_mut(&to)
@@ -227,10 +255,11 @@ impl AsyncUdpSocket for Socket {
             let arrives_first = mailbox
                 .datagrams
                 .first_key_value()
-                .is_none_or(|((first_arrival, _), _)| arrives_at < *first_arrival);
+                .is_none_or(|(first_arrival, _)| arrives_at < first_arrival.at);
             let datagram = Datagram { from: self.address, payload: transmit.contents.to_vec() };
-            mailbox.datagrams.insert((arrives_at, state.datagram_count), datagram);
-            // The receiver's timer is set for the datagram that was first until now.
+            let arrival = Arrival { at: arrives_at, sequence_number: state.datagram_count };
+            mailbox.datagrams.insert(arrival, datagram);
+            // The receiver must set its timer anew, because it has none or waits for a later datagram.
             if arrives_first && let Some(waker) = mailbox.waker.take() {
                 waker.wake();
             }
@@ -244,16 +273,17 @@ impl AsyncUdpSocket for Socket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let mut state = lock(&self.wire.0);
+        let mut state = lock(&self.wire.state);
         let mailbox = state.mailboxes.entry(self.address).or_default();
         mailbox.waker = Some(context.waker().clone());
-        let Some((&(arrives_at, _), _)) = mailbox.datagrams.first_key_value() else { return Poll::Pending };
-        if Instant::now() < arrives_at {
+        let Some((first_arrival, _)) = mailbox.datagrams.first_key_value() else { return Poll::Pending };
+        if Instant::now() < first_arrival.at {
             let mut timer = lock(&self.timer);
-            timer.as_mut().reset(arrives_at);
+            timer.as_mut().reset(first_arrival.at);
             ready!(timer.as_mut().poll(context));
         }
         let (_, Datagram { from, payload }) = mailbox.datagrams.pop_first().expect("a datagram is due");
+        // Each call receives one datagram, so it uses only the first buffer.
         let length = payload.len().min(buffers[0].len());
         buffers[0][..length].copy_from_slice(&payload[..length]);
         meta[0] = RecvMeta { addr: from, len: length, stride: length, ..RecvMeta::default() };

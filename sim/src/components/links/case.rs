@@ -6,6 +6,8 @@ use core::time::Duration;
 use rivven_cluster::primitives::{saturating_u64, to_usize};
 use rivven_cluster::rng::Seed;
 
+use crate::components::wire::Direction;
+
 /// Number of cases without random draws: all combinations of a transfer, a partition count, a round trip and a bandwidth.
 pub const FIXED_CASE_COUNT: u64 = 36;
 /// Minimum size of a transfer.
@@ -105,9 +107,9 @@ impl Case {
         Case { round_trip, record_bytes, queue_delay_max, neighbor, has_diverged, ..self }
     }
 
-    /// Returns whether the records of the transfer travel from the near side of the link to the far side.
-    pub(super) fn flows_to_far_side(&self) -> bool {
-        self.transfer != Transfer::Produce
+    /// Returns the direction in which the records of the transfer cross the link.
+    pub(super) fn direction(&self) -> Direction {
+        if self.transfer == Transfer::Produce { Direction::ToNear } else { Direction::ToFar }
     }
 
     /// Returns the number of records in each partition. A transfer lasts long enough to make up for its slow start.

@@ -147,7 +147,7 @@ async fn run(case: Case, seed: Seed) -> Measurement {
         None => JoinSet::new(),
     };
     let term_before = cluster.raft_term().await;
-    let sent_bytes_before = cluster.wire.sent_bytes(case.flows_to_far_side());
+    let sent_bytes_before = cluster.wire.sent_bytes(case.direction());
     // The part of the payload that crosses the link while the time is measured.
     let mut measured_payload_bytes = case.payload_bytes();
     if case.transfer == Transfer::CatchUp {
@@ -171,7 +171,7 @@ async fn run(case: Case, seed: Seed) -> Measurement {
         () = propagate_panics(&mut neighbor_tasks) => {}
     }
     let elapsed = started_at.elapsed();
-    let sent_bytes = cluster.wire.sent_bytes(case.flows_to_far_side()) - sent_bytes_before;
+    let sent_bytes = cluster.wire.sent_bytes(case.direction()) - sent_bytes_before;
     assert_eq!(cluster.raft_term().await, term_before, "Raft has held an election");
     if case.transfer == Transfer::CatchUp {
         rejoin::check(&mut cluster, case, &mut seed.stream("rejoin", 0)).await;

@@ -16,6 +16,7 @@ use super::cluster::{
     Cluster, FAR_NODE, FILLER_BYTE, FIRST_NODE, NEIGHBOR_TOPIC, OVERLOADED_NODE, open_manager,
 };
 use super::quiet;
+use crate::components::wire::Direction;
 
 /// Number of partitions of a topic that accepts no records.
 const BLOCKED_PARTITION_COUNT: u32 = 16;
@@ -84,8 +85,7 @@ async fn start_stalled_member(
     partition_manager: Arc<PartitionManager>,
     case: Case,
 ) -> JoinSet<()> {
-    let to_far = true;
-    let sent_bytes_before = cluster.wire.sent_bytes(to_far);
+    let sent_bytes_before = cluster.wire.sent_bytes(Direction::ToFar);
     let member = GroupConsumer::join(partition_manager, "stalled", NEIGHBOR_TOPIC, GroupSettings::default())
         .await
         .expect("the member joins");
@@ -93,7 +93,7 @@ async fn start_stalled_member(
     let startup_time = Duration::from_secs(5) + case.round_trip * 60;
     sleep(startup_time + case.transmission_time(MEMORY_BUDGET_BYTES * 5 / 4)).await;
     // The bytes that have crossed the link are an upper bound of what the member holds.
-    let received_bytes = cluster.wire.sent_bytes(to_far) - sent_bytes_before;
+    let received_bytes = cluster.wire.sent_bytes(Direction::ToFar) - sent_bytes_before;
     assert!(
         (PREFETCHED_BYTES_MIN..MEMORY_BUDGET_BYTES).contains(&received_bytes),
         "a member has received {received_bytes} bytes"

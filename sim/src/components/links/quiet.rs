@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::case::{BATCH_BYTES, Case, Transfer};
 use super::cluster::{Cluster, FILLER_BYTE, NEIGHBOR_TOPIC, SECOND_NODE, TOPIC, address, open_manager};
-use crate::components::wire::Wire;
+use crate::components::wire::{Direction, Wire};
 
 pub(super) const PARTITION_COUNT: u32 = 2;
 const SMALL_RECORDS_PARTITION: u32 = 0;
@@ -31,8 +31,11 @@ pub(super) async fn start(cluster: &Cluster, far_manager: Arc<PartitionManager>,
         tasks.spawn(topic.clone().delete_in_backlog(Arc::clone(&far_manager)));
     }
     // The large record crosses the link once, in the direction of the transfer.
-    let (producer_manager, consumer_manager) =
-        if case.flows_to_far_side() { (near_manager, far_manager) } else { (far_manager, near_manager) };
+    let (producer_manager, consumer_manager) = if case.direction() == Direction::ToFar {
+        (near_manager, far_manager)
+    } else {
+        (far_manager, near_manager)
+    };
     tasks.spawn(topic.write_and_read_large_record(producer_manager, consumer_manager));
     tasks
 }
@@ -47,7 +50,7 @@ impl QuietTopic {
     /// Returns the bytes that have crossed the link from or to node 2, in the direction of the transfer.
     fn second_node_traffic_bytes(&self) -> u64 {
         let any_port = 0;
-        self.wire.sent_bytes_of(self.case.flows_to_far_side(), address(SECOND_NODE, any_port).ip())
+        self.wire.sent_bytes_of(self.case.direction(), address(SECOND_NODE, any_port).ip())
     }
 
     /// Runs a call for one record, and checks that it does not queue behind the backlog. `action` is for the message.

@@ -1,18 +1,18 @@
 //! Simulates the threads of one node's segment log, without a cluster.
 //!
 //! In production, one thread writes batches, a second saves snapshots and removes obsolete ones, and a third creates
-//! the files for future segments. Here, the threads take [turns]. At each file system call, the seed decides which
-//! thread continues, and whether the power or a sync fails.
+//! the files for future segments. Here, only one thread runs at a time: they take [turns]. At each file system call,
+//! the seed decides which thread continues, and whether the power or a sync fails.
 //!
 //! ```text
-//!   the node's operations ─► writes, reads, tidies ─┐
+//!   the node's operations ─► writes, reads, cleans ─┐
 //!                          ─► saves a snapshot ─────┼─► turns ─► SimFolder ─► a power loss, a failed sync
 //!   the log itself        ─► creates files ─────────┘
 //! ```
 //!
 //! After a process ends, the next one must recover every acknowledged batch, and the batch in progress either
 //! completely or not at all. One seed in eight tests redb instead, which has one thread.
-//! The world [`damage`](super::damage) lets records decay.
+//! Bit rot in stored records is the subject of [`damage`](super::damage).
 //!
 //! [turns]: crate::kit::runtime::turns
 
@@ -36,9 +36,11 @@ const REDB_ONE_IN: u64 = 8;
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     if seed.is_multiple_of(REDB_ONE_IN) {
         let violation = caught(|| survives_its_ends::<RedbRig>(seed)).err();
+        // This test computes no trace, and counts no coverage marks.
         return Outcome { trace: 0, marks: MarkCounts::default(), violation };
     }
     let mut simulation = NodeSimulation::new(Seed::new(seed).child("threads of a store", 0), verbose);
+    // Both a panic and a returned error are violations.
     let violation = caught(|| simulation.run()).flatten().err();
     Outcome { trace: simulation.trace(), marks: simulation.marks.including(Mark::ALL), violation }
 }

@@ -1,4 +1,4 @@
-//! The processes of a node, one after the other, each with its threads.
+//! Runs the successive processes of one node on the same disk, and checks what each of them recovers.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -23,6 +23,8 @@ use crate::kit::runtime::turns::Turns;
 
 /// Number of processes in a run.
 const PROCESS_COUNT: u64 = 5;
+/// Checksum salt of the first process. The value is arbitrary, but each process needs another one.
+const FIRST_SALT: u64 = 77;
 
 /// The disk of a node, and what it must hold.
 pub(super) struct NodeSimulation {
@@ -56,7 +58,7 @@ struct PendingSave {
 struct Process {
     folder: TurnFolder,
     store: SegmentStorage<TurnFolder>,
-    /// `None` while the thread that saves a snapshot has it.
+    /// The handle that saves snapshots. It is `None` during a save, when the saving thread owns it.
     saver: Option<Box<dyn SnapshotSaver>>,
     pending_save: Option<PendingSave>,
 }
@@ -75,6 +77,7 @@ impl NodeSimulation {
         }
     }
 
+    /// Returns a hash of all file system calls so far.
     pub(super) fn trace(&self) -> u64 {
         self.stats.trace.load(Ordering::Relaxed)
     }
@@ -95,6 +98,7 @@ impl NodeSimulation {
     fn prepare_process(&mut self, process_number: u64) -> TurnFolder {
         self.disk.set_disk_faults(DiskFaults::default());
         let rng = &mut self.rng;
+        // The bound is a random power of two, so that both early and late crashes are common.
         let calls_max = 1 << rng.between(3, 12);
         let faults = ProcessFaults {
             calls_until_crash: rng.between(1, calls_max + 1),
@@ -128,6 +132,7 @@ impl NodeSimulation {
                 // A process halts after a failed sync.
                 folder.inner.cut(Cut::Killed, &mut self.rng);
             }
+            // The process has finished, or an injected crash explains its error.
             Ok(()) | Err(ProcessError::Store(_) | ProcessError::Ended) => {}
         }
         folder.turns.wait_for_all();
@@ -140,23 +145,22 @@ impl NodeSimulation {
 
     /// Opens the store, and carries out operations.
     fn open_and_operate(&mut self, process_number: u64, folder: &TurnFolder) -> Result<(), ProcessError> {
-        // Each process has another salt.
-        let salt = 77 + process_number;
+        let salt = FIRST_SALT + process_number;
         let ignore_progress = |_| {};
         let mut store =
             SegmentStorage::resume_sized(folder.clone(), &owner(), salt, SEGMENT_BYTES, ignore_progress)?;
         if folder.has_process_ended() {
             return Err(ProcessError::Ended);
         }
-        // What the store has read is durable from here on.
+        // The writes of the recovery are complete, so a later crash cannot interrupt them.
         self.disk.settle();
         self.check_recovered_state(&mut store)?;
         let saver = store.detach_saver();
         let mut process = Process { folder: folder.clone(), store, saver, pending_save: None };
         let result = self.run_operations(&mut process);
         let Process { mut store, saver, pending_save, .. } = process;
-        self.marks.add(Mark::EndedDuringASave, u64::from(result.is_err() && pending_save.is_some()));
         if result.is_err() {
+            self.marks.add_if(Mark::EndedDuringASave, pending_save.is_some());
             self.marks.add(
                 Mark::EndedDuringTheCreationOfAFile,
                 self.stats.running_job_count.load(Ordering::Relaxed),
@@ -168,22 +172,23 @@ impl NodeSimulation {
         } else {
             store.finish()?;
         }
-        drop((store, saver));
+        // These are dropped after the crash, so that their destructors cannot write to the disk.
+        drop(store);
+        drop(saver);
         result
     }
 
-    /// Checks the contents at the start of a process.
+    /// Checks that a store that was just opened holds what the model expects.
     fn check_recovered_state(&mut self, store: &mut impl Storage) -> Result<(), ProcessError> {
         let recovered = with_batches(store.recover()?, self.disk.attach(), &owner())?;
-        let unacknowledged_step = self.unacknowledged_step.take();
-        // If the state differs, the unacknowledged write must have reached the disk.
-        if recovered != self.model.durable
-            && let Some(step) = unacknowledged_step
-        {
-            self.model.done(&step);
-            self.marks.add(Mark::Kept, 1);
-        } else {
-            self.marks.add(Mark::Lost, u64::from(unacknowledged_step.is_some()));
+        if let Some(unacknowledged_step) = self.unacknowledged_step.take() {
+            if recovered == self.model.durable {
+                self.marks.add(Mark::Lost, 1);
+            } else {
+                // The only valid reason for a difference is that the unacknowledged write has reached the disk.
+                self.model.done(&unacknowledged_step);
+                self.marks.add(Mark::Kept, 1);
+            }
         }
         if recovered != self.model.durable {
             return Err(ProcessError::Violation(describe_difference(&recovered, &self.model.durable)));
@@ -192,6 +197,7 @@ impl NodeSimulation {
         Ok(())
     }
 
+    /// Performs random writes, snapshot saves and reads, and then waits for the last save.
     fn run_operations(&mut self, process: &mut Process) -> Result<(), ProcessError> {
         for _ in 0..self.rng.between(20, 120) {
             self.poll_pending_save(process)?;
@@ -200,8 +206,9 @@ impl NodeSimulation {
                 Step::Write(batch) => self.write(process, batch)?,
             }
             if self.rng.chance(1, 3) {
+                // One step of background cleanup, which reclaims disk space.
                 process.store.tidy()?;
-                self.marks.add(Mark::TidiedDuringASave, u64::from(process.pending_save.is_some()));
+                self.marks.add_if(Mark::TidiedDuringASave, process.pending_save.is_some());
             }
             if self.rng.chance(1, 8) {
                 self.model.try_records(&mut process.store)?;
@@ -219,12 +226,14 @@ impl NodeSimulation {
         if write_result.is_err() || process.folder.has_process_ended() {
             // The batch was not acknowledged.
             self.unacknowledged_step = Some(step);
-            write_result?;
-            return Err(ProcessError::Ended);
+            return match write_result {
+                Err(error) => Err(ProcessError::Store(error)),
+                Ok(()) => Err(ProcessError::Ended),
+            };
         }
         self.disk.settle();
         self.model.done(&step);
-        self.marks.add(Mark::WrittenDuringASave, u64::from(process.pending_save.is_some()));
+        self.marks.add_if(Mark::WrittenDuringASave, process.pending_save.is_some());
         Ok(())
     }
 
@@ -264,9 +273,8 @@ impl NodeSimulation {
 /// Describes the first part in which a store differs from what it should hold.
 fn describe_difference(recovered: &Durable, expected: &Durable) -> String {
     let snapshot_summary = |durable: &Durable| {
-        durable.snapshot.as_ref().map(|snapshot_summary| {
-            (snapshot_summary.at, snapshot_summary.state.len(), xxh3_64(&snapshot_summary.state))
-        })
+        let snapshot = durable.snapshot.as_ref()?;
+        Some((snapshot.at, snapshot.state.len(), xxh3_64(&snapshot.state)))
     };
     let log_summary = |durable: &Durable| {
         let first = durable.entries.first();
@@ -285,11 +293,12 @@ fn describe_difference(recovered: &Durable, expected: &Durable) -> String {
         ("vote", format!("{:?}", recovered.hard_state), format!("{:?}", expected.hard_state)),
         ("logs of the partitions", format!("{:?}", recovered.logs), format!("{:?}", expected.logs)),
     ];
-    for (name, recovered, expected) in parts {
-        if recovered != expected {
-            return format!("the {name} is {recovered}, and should be {expected}");
+    for (name, recovered_text, expected_text) in parts {
+        if recovered_text != expected_text {
+            return format!("the {name} is {recovered_text}, and should be {expected_text}");
         }
     }
+    // What remains is the formation state (`standing`), and the contents of the entries.
     "it finds another standing, or other entries".to_owned()
 }
 
@@ -297,7 +306,7 @@ fn describe_difference(recovered: &Durable, expected: &Durable) -> String {
 enum ProcessError {
     /// An error of the store. A fault may explain it.
     Store(StorageError),
-    /// The process has ended, although its last call succeeded.
+    /// An injected crash has ended the process, although its last call to the store succeeded.
     Ended,
     /// A broken rule.
     Violation(String),

@@ -12,8 +12,8 @@
 //! dead, during or after the split. In a quarter of these seeds, the split lasts until each half considers the other
 //! dead. The halves must then merge again, and the merge must not get any member declared dead.
 //!
-//! Five seeds in sixteen also play one of the situations in [`fleet`]. Four others also run one member with drawn
-//! settings among peers that send invalid messages and floods, and one runs members over QUIC.
+//! Most seeds then run an extra scenario. Of sixteen seeds, five run one from [`fleet`], four run a single member among
+//! peers that send invalid messages and floods, and one runs members over QUIC.
 
 use core::time::Duration;
 
@@ -23,10 +23,12 @@ use rivven_cluster::swim::{Event, Input, Lifecycle, State, Swim};
 use rivven_cluster::time::Instant;
 
 use super::theory::{agrees_on_membership, agrees_without_suspects};
-use super::world::{SEED_MEMBER_COUNT, Setting, VERBOSE, World, id_of, is_death, slot_of};
+use super::world::{
+    MAIN_SIDE, SEED_MEMBER_COUNT, SPLIT_SIDE, Setting, VERBOSE, World, id_of, is_death, slot_of,
+};
 use super::{fleet, over_quic, solo};
 pub use crate::components::Outcome;
-use crate::kit::runtime::choice::below;
+use crate::kit::runtime::choice::{below, pick};
 use crate::kit::runtime::panics::caught;
 
 /// Duration of the faults.
@@ -39,13 +41,48 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of members, including those that join.
 const SLOTS_MAX: usize = 16;
 
-/// Maximum number of faults that a tape decides.
+/// Maximum number of faults in a run that a fuzzer controls.
 const TAPE_FAULTS_MAX: usize = 10;
 
-/// Runs one seed.
+/// A fault, its end, or a regular change of the membership.
+#[derive(Clone, Copy)]
+enum Fault {
+    Crash,
+    Restart,
+    Pause,
+    /// Cuts off about a third of the members.
+    Partition,
+    HealPartition,
+    Join,
+    Leave,
+    ChangeMetadata,
+    /// The member swaps addresses with the member in the next slot.
+    SwapAddresses,
+    /// The member leaves, and restarts with a clock that was set back by up to an hour.
+    RejoinWithClockLag,
+}
+
+/// The faults to draw from. Those that are listed twice are twice as likely.
+const WEIGHTED_FAULTS: [Fault; 12] = [
+    Fault::Crash,
+    Fault::Restart,
+    Fault::Restart,
+    Fault::Pause,
+    Fault::Partition,
+    Fault::HealPartition,
+    Fault::HealPartition,
+    Fault::Join,
+    Fault::Leave,
+    Fault::ChangeMetadata,
+    Fault::SwapAddresses,
+    Fault::RejoinWithClockLag,
+];
+
+/// Runs one seed, and prints the events that the members report if `verbose` is set.
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     VERBOSE.set(verbose);
+    // A scenario writes the hash of its events here instead of returning it, so that the hash survives a panic.
     let mut trace = 0;
     let violation = catch_violation(|| match seed % 8 {
         0 => run_with_partition(seed, &mut trace),
@@ -57,8 +94,8 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     Outcome { trace: trace ^ extra_trace, violation, ..Outcome::default() }
 }
 
-/// Runs the second world of a seed, if it has one, and returns its violation. The worlds of [`over_quic`] and [`solo`]
-/// panic instead of returning one.
+/// Runs the extra scenario of a seed, if it has one, and returns its violation. [`over_quic`] and [`solo`] panic
+/// instead of returning one.
 fn run_extra_scenario(seed: u64, trace: &mut u64) -> Option<String> {
     match seed % 16 {
         0 => {
@@ -77,22 +114,23 @@ fn run_extra_scenario(seed: u64, trace: &mut u64) -> Option<String> {
     }
 }
 
-/// Runs with draws from the bytes of a fuzzer. They decide what happens to the members. What happens to a single
-/// message follows from the first byte.
+/// Runs one input of a fuzzer. Its first byte is the seed, which decides the latency and the loss of each message. The
+/// other bytes are the *tape*, which replaces the random draws that decide the faults.
 ///
-/// The run ends with the tape, or after a few faults. For one first byte in sixteen, the members must then agree.
+/// The run ends with the tape, or after a few faults. For one seed in sixteen, the members must then agree.
 #[must_use]
-pub fn play_tape(tape: &[u8]) -> Outcome {
+pub fn play_tape(input: &[u8]) -> Outcome {
     let mut trace = 0;
-    let (seed, tape) = match tape {
+    let (seed, tape) = match input {
         [first_byte, rest @ ..] => (u64::from(*first_byte), rest),
-        [] => (0, tape),
+        [] => (0, input),
     };
     let mut rng = Seed::new(seed).stream("chaos", 0).behind(tape);
     let violation = catch_violation(|| {
         let member_count = rng.between(3, 7);
         let mut world = start_world(member_count, &mut rng, seed);
         for _ in 0..TAPE_FAULTS_MAX {
+            // The draw counts steps of 10 ms, so that it takes only one byte of the tape.
             world.run_for(Duration::from_millis(10 * rng.between(5, 255)));
             if rng.tape_left() == 0 {
                 break;
@@ -126,6 +164,7 @@ fn run_with_faults(mut rng: Stream, seed: u64, trace: &mut u64) -> Option<String
     heal_and_check(world, trace)
 }
 
+/// Starts the members on a network that loses datagrams in half of the runs, and corrupts them in a quarter.
 fn start_world(member_count: u64, rng: &mut Stream, seed: u64) -> World {
     let setting = Setting {
         is_warm: rng.chance(1, 2),
@@ -155,12 +194,12 @@ fn find_false_conflict_report(world: &World) -> Option<String> {
     if world.has_corrupted_datagram() {
         return None;
     }
-    // The filter of this world keeps only the reports of conflicts.
+    // `start_world` has set a filter that keeps only the reports of ID conflicts.
     let report = world.reported_events.first()?;
     Some(format!("{report:?}, but no id is used twice"))
 }
 
-/// Clones the host of a member that is stopped, and starts both.
+/// Clones the host of a member that is stopped, and starts both. Returns the violation, if any.
 fn run_with_clone(seed: u64, trace: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("clone", 0);
     let member_count = rng.between(2, 12);
@@ -184,15 +223,17 @@ fn run_with_clone(seed: u64, trace: &mut u64) -> Option<String> {
         world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, |world| !world.reported_events.is_empty());
     world.run_for(Duration::from_secs(60));
     *trace = world.trace();
+    // A member that loses an ID conflict is fenced: it stops gossiping.
     let is_fenced = |slot| world.swim(slot).is_some_and(|swim| swim.lifecycle() == Lifecycle::Fenced);
-    let fenced = [original, clone].map(is_fenced);
-    let [is_original_fenced, is_copy_fenced] = fenced;
-    if time_to_report.is_none() || (is_original_fenced && is_copy_fenced) {
+    let is_original_fenced = is_fenced(original);
+    let is_clone_fenced = is_fenced(clone);
+    if time_to_report.is_none() || (is_original_fenced && is_clone_fenced) {
+        let fenced = [is_original_fenced, is_clone_fenced];
         return Some(format!(
             "slots {original} and {clone} have one id; reported after {time_to_report:?}, fenced: {fenced:?}"
         ));
     }
-    // The operator stops the fenced member, or the copy if none was fenced.
+    // The operator stops the fenced member, or the clone if none was fenced.
     world.crash(if is_original_fenced { original } else { clone });
     let time_to_agree = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, agrees_on_membership);
     *trace = world.trace();
@@ -219,6 +260,7 @@ fn run_with_partition(seed: u64, trace: &mut u64) -> Option<String> {
     if is_long {
         world.run_for(Duration::from_millis(rng.between(70_000, 100_000)));
     }
+    // From here on, each death is a violation.
     world.event_filter = is_death;
     world.run_for(Duration::from_millis(rng.between(4000, 34_000)));
     world.reunite();
@@ -230,48 +272,59 @@ fn run_with_partition(seed: u64, trace: &mut u64) -> Option<String> {
     time_to_agree.is_none().then(|| describe_disagreement(&world))
 }
 
-/// Applies one random fault or event. The first three members are the seeds, so they neither crash nor leave.
+/// Draws a member and a fault, and applies the fault if the member's state allows it.
+///
+/// The others join through the seed members, so those neither crash nor leave.
 fn inject_fault(world: &mut World, rng: &mut Stream) {
     let slot_count = world.slot_count();
     let slot = below(rng, slot_count);
     let is_running = world.swim(slot).is_some();
     let is_seed_member = slot < SEED_MEMBER_COUNT;
-    match rng.below(12) {
-        0 if !is_seed_member => world.crash(slot),
-        1 | 2 if !is_running => world.restart(slot),
-        3 => world.pause(slot, Duration::from_millis(rng.between(100, 20_000))),
-        // A partition cuts off about a third of the members.
-        4 => {
+    let fault = *pick(rng, &WEIGHTED_FAULTS);
+    let is_possible = match fault {
+        Fault::Crash => !is_seed_member,
+        Fault::Restart => !is_running,
+        Fault::Pause | Fault::Partition | Fault::HealPartition => true,
+        Fault::Join => slot_count < SLOTS_MAX,
+        Fault::Leave | Fault::RejoinWithClockLag => is_running && !is_seed_member,
+        Fault::ChangeMetadata | Fault::SwapAddresses => is_running,
+    };
+    if !is_possible {
+        return;
+    }
+    match fault {
+        Fault::Crash => world.crash(slot),
+        Fault::Restart => world.restart(slot),
+        Fault::Pause => world.pause(slot, Duration::from_millis(rng.between(100, 20_000))),
+        Fault::Partition => {
             for other_slot in 0..slot_count {
-                let side = if rng.chance(1, 3) { 1 } else { 0 };
+                let side = if rng.chance(1, 3) { SPLIT_SIDE } else { MAIN_SIDE };
                 world.set_side(other_slot, side);
             }
         }
-        5 | 6 => world.reunite(),
-        7 if slot_count < SLOTS_MAX => {
+        Fault::HealPartition => world.reunite(),
+        Fault::Join => {
             world.join();
         }
-        8 if is_running && !is_seed_member => world.send_input(slot, Input::Leave),
-        9 if is_running => {
-            let mut metadata = vec![0; to_usize(rng.below(100))];
+        Fault::Leave => world.send_input(slot, Input::Leave),
+        Fault::ChangeMetadata => {
+            let mut metadata = vec![0; below(rng, 100)];
             rng.fill(&mut metadata);
             world.send_input(slot, Input::Describe(metadata));
         }
-        // The member swaps addresses with the member in the next slot.
-        10 => {
-            let other_slot = (slot + 1) % slot_count;
-            if is_running && world.swim(other_slot).is_some() {
-                world.swap(slot, other_slot);
+        Fault::SwapAddresses => {
+            let next_slot = (slot + 1) % slot_count;
+            if world.swim(next_slot).is_some() {
+                world.swap(slot, next_slot);
             }
         }
-        // The member leaves, and returns with a clock that was set back.
-        11 if is_running && !is_seed_member => {
+        Fault::RejoinWithClockLag => {
             world.send_input(slot, Input::Leave);
             world.run_for(Duration::from_secs(3));
             world.crash(slot);
-            world.restart_with_clock_lag(slot, u32::try_from(rng.below(3600)).expect("an hour"));
+            let lag_seconds = u32::try_from(rng.below(3600)).expect("an hour");
+            world.restart_with_clock_lag(slot, lag_seconds);
         }
-        _ => {}
     }
 }
 
@@ -283,10 +336,10 @@ fn end_faults(world: &mut World) {
     // This outlasts the longest pause, which is 20 s.
     world.run_for(Duration::from_secs(25));
     for slot in 0..world.slot_count() {
-        let has_stopped = world.swim(slot).is_some_and(|swim| {
+        let has_left_or_is_fenced = world.swim(slot).is_some_and(|swim| {
             matches!(swim.lifecycle(), Lifecycle::Gone | Lifecycle::Fenced | Lifecycle::Leaving)
         });
-        if has_stopped {
+        if has_left_or_is_fenced {
             world.crash(slot);
         }
     }
@@ -303,10 +356,10 @@ fn all_agree(world: &World) -> bool {
         let knows_all_running =
             world.running().all(|(slot, _)| matches!(state_of(slot), Some(State::Alive | State::Left)));
         let mut live_members = swim.members().filter(|member| member.state.is_live());
-        let are_live_ones_running =
+        let are_live_members_running =
             live_members.all(|member| world.swim(slot_of(member.record.id)).is_some());
         let considers_itself_alive = state_of(observer) == Some(State::Alive);
-        knows_all_running && are_live_ones_running && considers_itself_alive && knows_metadata(world, swim)
+        knows_all_running && are_live_members_running && considers_itself_alive && knows_metadata(world, swim)
     })
 }
 
@@ -314,8 +367,9 @@ fn all_agree(world: &World) -> bool {
 fn knows_metadata(world: &World, swim: &Swim) -> bool {
     swim.members().filter(|member| member.state.is_live()).all(|member| {
         let id = member.record.id;
-        let owner = world.swim(slot_of(id));
-        owner.is_none_or(|owner| owner.metadata(id) == swim.metadata(id))
+        // A member that is down has no current metadata to compare with.
+        let Some(owner) = world.swim(slot_of(id)) else { return true };
+        owner.metadata(id) == swim.metadata(id)
     })
 }
 

@@ -1,21 +1,24 @@
-//! Situations in which many members start, fail or change at once, each checked against the promise of the manual.
+//! Scenarios in which many members start, fail or change at once, each checked against the guarantees in the manual.
 //!
-//! Each function runs one seed, and returns the broken promise, if any.
+//! Each public function runs one seed, writes the hash of its events to `trace`, and returns the violation, if any.
 
 use core::net::{Ipv6Addr, SocketAddr};
+use core::ops::Range;
 use core::time::Duration;
 
 use rivven_cluster::id::PeerName;
 use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::sorted_map::SortedMap;
-use rivven_cluster::swim::{Event, Input, State};
+use rivven_cluster::swim::{Event, Input, METADATA_INLINE_MAX, State};
 
 use super::theory::{agrees_on_membership, longest_suspicion_timeout, mass_failure_limit};
-use super::world::{SEED_MEMBER_COUNT, Setting, World, address_of, id_of, is_death};
+use super::world::{PORT, SEED_MEMBER_COUNT, Setting, World, address_of, id_of, is_death};
+use crate::kit::runtime::choice::pick;
 
+/// Time between two checks of whether a scenario has reached its goal.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Maximum time until groups merge: the names are resolved again within 35 s, and then the tables are compared.
+/// Maximum time until groups merge: the DNS names are resolved again within 35 s, and then the tables are compared.
 const MERGE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Maximum time until all members have all metadata after the last change.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(6);
@@ -25,10 +28,10 @@ fn between(rng: &mut Stream, low: usize, high: usize) -> usize {
     to_usize(rng.between(to_u64(low), to_u64(high)))
 }
 
-/// Starts two groups that cannot reach each other, with one DNS name as their seed. They must merge.
+/// Starts two groups that cannot reach each other, and that join through one DNS name. They must merge once the
+/// partition heals.
 ///
-/// The name may have addresses of the other family too, may list the other group only later, and may be one of several
-/// seeds.
+/// The name may also have IPv6 addresses, may list the other group only later, and may be one of several seed names.
 pub fn start_partitioned(seed: u64, trace: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("start apart", 0);
     // The result is always 2. The draw stays, because the later draws of each seed depend on it.
@@ -36,20 +39,20 @@ pub fn start_partitioned(seed: u64, trace: &mut u64) -> Option<String> {
     let group_size = between(&mut rng, 2, 6);
     let member_count = group_count * group_size;
     let dns_name: PeerName = "service:7946".parse().expect("a name");
-    let mut seeds = vec![dns_name.clone()];
-    // Up to two further seeds are the addresses of hosts that do not exist.
-    let dead_seed_count = [0, 0, 1, 2, 2][between(&mut rng, 0, 5)];
-    let dead_seed_slots = [99, 98].into_iter().take(dead_seed_count);
-    seeds.extend(
-        dead_seed_slots.map(|slot| address_of(slot).to_string().parse::<PeerName>().expect("a name")),
-    );
+    let mut seed_names = vec![dns_name.clone()];
+    // Up to two further seed names are the addresses of hosts that do not exist.
+    let unused_slots: [usize; 2] = [99, 98];
+    let missing_host_count: usize = *pick(&mut rng, &[0, 0, 1, 2, 2]);
+    for slot in &unused_slots[..missing_host_count] {
+        seed_names.push(address_of(*slot).to_string().parse().expect("a name"));
+    }
     // The members use IPv4, so they cannot dial these addresses.
-    let ipv6_address_count: u64 = if rng.below(2) == 0 { 0 } else { 10 };
-    let undialable_addresses =
-        (0..ipv6_address_count).map(|host| SocketAddr::from((Ipv6Addr::from_bits(host.into()), 7946)));
-    let dns_record_for =
-        |slots: core::ops::Range<usize>| undialable_addresses.clone().chain(slots.map(address_of)).collect();
-    let mut world = World::new(Setting { is_warm: false, seeds, ..Setting::new(member_count, seed) });
+    let ipv6_address_count: u128 = *pick(&mut rng, &[0, 10]);
+    let ipv6_addresses =
+        (0..ipv6_address_count).map(|bits| SocketAddr::from((Ipv6Addr::from_bits(bits), PORT)));
+    let dns_record_for = |slots: Range<usize>| ipv6_addresses.clone().chain(slots.map(address_of)).collect();
+    let mut world =
+        World::new(Setting { is_warm: false, seeds: seed_names, ..Setting::new(member_count, seed) });
     world.is_checked = true;
     let lists_only_own_group = rng.chance(1, 2);
     for slot in 0..member_count {
@@ -75,13 +78,14 @@ pub fn start_partitioned(seed: u64, trace: &mut u64) -> Option<String> {
 pub fn crash_majority(seed: u64, trace: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("vanish", 0);
     let member_count = between(&mut rng, 8, 40);
-    // In half of the runs, only one member survives.
-    let survivors_bound = if rng.chance(1, 2) { 2 } else { member_count / 2 };
-    let survivor_count = between(&mut rng, 1, survivors_bound);
-    // Half of the runs have no loss.
-    let loss_ppm = rng.below(2) * rng.below(50_000);
-    let mut world =
-        World::new(Setting { loss_ppm, zones: between(&mut rng, 1, 3), ..Setting::new(member_count, seed) });
+    let has_single_survivor = rng.chance(1, 2);
+    let survivor_count_end = if has_single_survivor { 2 } else { member_count / 2 };
+    let survivor_count = between(&mut rng, 1, survivor_count_end);
+    let is_lossy = rng.below(2) == 1;
+    let drawn_loss_ppm = rng.below(50_000);
+    let loss_ppm = if is_lossy { drawn_loss_ppm } else { 0 };
+    let zone_count = between(&mut rng, 1, 3);
+    let mut world = World::new(Setting { loss_ppm, zones: zone_count, ..Setting::new(member_count, seed) });
     world.is_checked = true;
     world.event_filter = is_death;
     world.run_for(Duration::from_millis(rng.between(2000, 4000)));
@@ -101,10 +105,10 @@ pub fn crash_majority(seed: u64, trace: &mut u64) -> Option<String> {
     })
 }
 
-/// Cuts off one member, to which that looks like a mass failure.
+/// Isolates one member, from whose point of view all others have failed at once.
 ///
-/// If the isolation lasts less than two fifths of the maximum suspicion timeout, the member suspects only those that it has
-/// probed. If the isolation lasts less than the whole timeout, it declares no member dead.
+/// If the isolation lasts less than two fifths of the maximum suspicion timeout, the member suspects only the peers that
+/// it has probed. If the isolation lasts less than the whole timeout, no other member may be declared dead.
 pub fn isolate_member(seed: u64, trace: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("cut off", 0);
     let member_count = between(&mut rng, 12, 30);
@@ -115,15 +119,14 @@ pub fn isolate_member(seed: u64, trace: &mut u64) -> Option<String> {
     world.event_filter = |event| matches!(event, Event::Suspected(_) | Event::Dead(_));
     world.run_for(Duration::from_millis(rng.between(2000, 4000)));
     let suspicion_timeout_max = longest_suspicion_timeout(member_count);
-    let isolation_time =
-        suspicion_timeout_max * u32::try_from(rng.between(10, 90)).expect("a percentage") / 100;
+    let percent_of_timeout = u32::try_from(rng.between(10, 90)).expect("a percentage");
+    let isolation_time = suspicion_timeout_max * percent_of_timeout / 100;
     world.split(isolated_count);
     world.run_for(isolation_time);
     let failed_probe_count: u64 =
         (0..isolated_count).filter_map(|slot| world.swim(slot)).map(|swim| swim.stats().probes_failed).sum();
-    let isolated_member = 0;
     let suspicion_count =
-        world.reported_events.iter().filter(|report| report.member == isolated_member).count();
+        world.reported_events.iter().filter(|report| report.member < isolated_count).count();
     let is_short = isolation_time < suspicion_timeout_max * 2 / 5;
     if is_short && to_u64(suspicion_count) > failed_probe_count {
         return Some(format!(
@@ -152,21 +155,22 @@ pub fn update_metadata(seed: u64, trace: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("update metadata", 0);
     let member_count = between(&mut rng, 10, 16);
     // With a long latency, an owner changes its metadata while answers are in flight.
-    let latency = (Duration::from_millis(1), Duration::from_millis(rng.between(2, 200)));
+    let latency = Duration::from_millis(1)..Duration::from_millis(rng.between(2, 200));
     let mut world = World::new(Setting { latency, ..Setting::new(member_count, seed) });
     world.is_checked = true;
     let has_restarts = rng.chance(1, 2);
     let mut last_read_rounds = SortedMap::new();
     for round in 1..=12_u8 {
         for slot in 0..world.slot_count() {
-            // Up to 64 bytes are gossiped inline. Longer metadata is fetched.
-            let metadata_bytes = [1, 64, 65, 200][between(&mut rng, 0, 4)];
+            // Metadata that is too long to be gossiped inline is fetched from its owner.
+            let metadata_length = *pick(&mut rng, &[1, METADATA_INLINE_MAX, METADATA_INLINE_MAX + 1, 200]);
+            let metadata = vec![round; metadata_length];
             let is_seed_member = slot < SEED_MEMBER_COUNT;
             let may_restart = has_restarts && !is_seed_member && round % 4 == 1;
             if may_restart && rng.chance(1, 8) {
-                world.restart_with_metadata(slot, vec![round; metadata_bytes]);
+                world.restart_with_metadata(slot, metadata);
             } else {
-                world.send_input(slot, Input::Describe(vec![round; metadata_bytes]));
+                world.send_input(slot, Input::Describe(metadata));
             }
         }
         if round % 5 == 0 {
@@ -189,17 +193,17 @@ pub fn update_metadata(seed: u64, trace: &mut u64) -> Option<String> {
         .then(|| format!("metadata is outdated {METADATA_TIMEOUT:?} after the last change"))
 }
 
-/// One process's view of the metadata of one member.
+/// One process's view of the metadata of one member. `reader` and `owner` are slots.
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 struct MetadataView {
     reader: usize,
-    reader_boot: u32,
+    reader_boot_number: u32,
     owner: usize,
 }
 
 /// Describes the first member that reads older metadata than it has read before.
 ///
-/// The first byte of the metadata is the round of its change. Empty metadata has the round `None`, which is the oldest.
+/// The first byte of the metadata is the round of its change. Empty metadata has the round `None`.
 fn find_metadata_regression(
     world: &World,
     last_read_rounds: &mut SortedMap<MetadataView, Option<u8>>,
@@ -207,12 +211,16 @@ fn find_metadata_regression(
     for (reader, swim) in world.running() {
         for owner in 0..world.slot_count() {
             let round = swim.metadata(id_of(owner)).first().copied();
-            let view = MetadataView { reader, reader_boot: swim.record().boot, owner };
+            let view = MetadataView { reader, reader_boot_number: swim.record().boot, owner };
             let previous_round = last_read_rounds.insert(view, round).flatten();
-            // An answer of a restarted owner can overtake the last records of its previous process.
-            let has_restarted = world.swim(owner).is_some_and(|owner| owner.record().boot > 1);
-            let may_be_older = has_restarted && round.is_some();
-            if round < previous_round && !may_be_older {
+            let has_owner_restarted = world.swim(owner).is_some_and(|process| process.record().boot > 1);
+            let is_regression = match (previous_round, round) {
+                (None, _) => false,
+                (Some(_), None) => true,
+                // An answer of a restarted owner can overtake the last records of its previous process.
+                (Some(previous), Some(current)) => current < previous && !has_owner_restarted,
+            };
+            if is_regression {
                 return Some(format!(
                     "member {reader} read {previous_round:?} and then {round:?} of member {owner}"
                 ));
@@ -222,10 +230,11 @@ fn find_metadata_regression(
     None
 }
 
+/// Checks that each running member considers all running members alive, and has their current metadata.
 fn has_all_metadata(world: &World) -> bool {
     world.running().all(|(_, reader)| {
         world.running().all(|(_, owner)| {
-            let is_alive = reader.member(owner.id()).is_some_and(|known| known.state == State::Alive);
+            let is_alive = reader.member(owner.id()).is_some_and(|member| member.state == State::Alive);
             is_alive && reader.metadata(owner.id()) == owner.metadata(owner.id())
         })
     })

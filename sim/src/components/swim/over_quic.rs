@@ -16,20 +16,57 @@ use tokio::time::{sleep, timeout};
 
 use crate::cluster::world::identities::{authority, credentials, node_id};
 use crate::components::wire::{ALL_SOCKETS_NAME, Wire, run_paused};
-use crate::kit::runtime::choice::pick;
+use crate::kit::runtime::choice::{below, pick};
 
-/// Time in which the members must agree: the longest suspicion, and some periods.
+/// Time in which the members must agree: the longest suspicion timeout, plus some protocol periods.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The number of the misconfigured member. The regular members have lower numbers.
-const MISCONFIGURED_MEMBER: u8 = 6;
-
-/// The number of the member that is never stopped.
-const FIRST_MEMBER: u8 = 1;
-/// The number of the authority that the members trust.
-const TRUSTED_AUTHORITY: usize = 0;
-/// The number of an authority that they do not trust.
-const OTHER_AUTHORITY: usize = 1;
 const BANDWIDTH_MBPS: u64 = 100;
+
+// Each member has a number, from which its ID, its IP address and its port follow. The regular members are 1 to 5.
+/// The member that is never stopped.
+const FIRST_MEMBER: u8 = 1;
+const MISCONFIGURED_MEMBER: u8 = 6;
+/// The clone of the first member takes only its address from this number.
+const CLONE_MEMBER: u8 = 7;
+
+/// Index of the certificate authority that the members trust.
+const TRUSTED_AUTHORITY: usize = 0;
+/// Index of a certificate authority that they do not trust.
+const OTHER_AUTHORITY: usize = 1;
+
+/// What happens to a running member.
+#[derive(Clone, Copy)]
+enum Disturbance {
+    Crash,
+    Leave,
+    ChangeMetadata,
+}
+
+/// The disturbances to draw from. Half of them change the metadata.
+const WEIGHTED_DISTURBANCES: [Disturbance; 4] =
+    [Disturbance::Crash, Disturbance::Leave, Disturbance::ChangeMetadata, Disturbance::ChangeMetadata];
+
+/// A mistake in the configuration of a member.
+#[derive(Clone, Copy)]
+enum Mistake {
+    IdContradictsCertificate,
+    ClusterContradictsCertificate,
+    AdvertisesWildcard,
+    BindsOtherAddressFamily,
+    CertificateOfOtherAuthority,
+    MemberOfOtherCluster,
+    SeedOfOtherAddressFamily,
+}
+
+const MISTAKES: [Mistake; 7] = [
+    Mistake::IdContradictsCertificate,
+    Mistake::ClusterContradictsCertificate,
+    Mistake::AdvertisesWildcard,
+    Mistake::BindsOtherAddressFamily,
+    Mistake::CertificateOfOtherAuthority,
+    Mistake::MemberOfOtherCluster,
+    Mistake::SeedOfOtherAddressFamily,
+];
 
 struct World {
     /// The simulated network.
@@ -48,7 +85,7 @@ struct Member {
     metadata: Vec<u8>,
 }
 
-/// Runs one seed, and returns the number of its datagrams.
+/// Runs one seed, and returns the number of its datagrams, which serves as its trace. Panics if a rule is violated.
 pub(super) fn run_seed(seed: u64) -> u64 {
     let seed = Seed::new(seed);
     run_paused(seed, async {
@@ -77,6 +114,7 @@ pub(super) fn run_seed(seed: u64) -> u64 {
 }
 
 impl World {
+    /// Returns a valid configuration with an address of the given family, which may differ from that of the world.
     fn draw_config(&mut self, member_number: u8, is_ipv6: bool) -> SwimConfig {
         let ip: IpAddr = match (self.is_one_host, is_ipv6) {
             (true, false) => Ipv4Addr::LOCALHOST.into(),
@@ -85,11 +123,11 @@ impl World {
             (false, true) => Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, member_number.into()).into(),
         };
         let address = SocketAddr::new(ip, 7000 + u16::from(member_number));
-        // A member that binds the wildcard address asks the operating system about each address that is not a loopback one.
+        // Only loopback members bind the wildcard address. Any other would ask the real operating system for a route.
         let binds_wildcard = self.is_one_host && is_ipv6 == self.is_ipv6 && self.rng.chance(1, 2);
         let mut seed_names = vec![ALL_SOCKETS_NAME.to_owned()];
         if binds_wildcard && !is_ipv6 {
-            // A member with a wildcard also finds itself at this address.
+            // This second loopback address leads to the member's own socket, which the member must recognize.
             seed_names.push(format!("127.0.0.2:{}", address.port()));
         }
         SwimConfig {
@@ -108,29 +146,23 @@ impl World {
         SwimNode::start_on(&config, environment, Box::new(self.wire.clone()))
     }
 
-    /// Starts, crashes or stops a member, or changes its metadata. Then waits until all members agree.
+    /// Starts a member that is down, or disturbs one that runs. Then waits until all members agree.
     async fn start_or_disturb(&mut self, member_number: u8) {
         let running_member = self.members.remove(&member_number);
-        let roll = self.rng.below(4);
-        match running_member {
-            None => {
+        let disturbance = *pick(&mut self.rng, &WEIGHTED_DISTURBANCES);
+        match (running_member, disturbance) {
+            (None, _) => {
                 let config = self.draw_config(member_number, self.is_ipv6);
                 let node = self.start(config).expect("a member starts");
                 self.members.insert(member_number, Member { node, metadata: Vec::new() });
             }
-            // Dropping a member crashes it.
-            Some(member) if roll == 0 => drop(member),
-            Some(member) if roll == 1 => member.node.leave().await.expect("a member leaves"),
-            Some(mut member) => {
-                let new_metadata =
-                    vec![member_number; *pick(&mut self.rng, &[1, 2000, METADATA_MAX, METADATA_MAX + 1])];
+            (Some(member), Disturbance::Crash) => drop(member),
+            (Some(member), Disturbance::Leave) => member.node.leave().await.expect("a member leaves"),
+            (Some(mut member), Disturbance::ChangeMetadata) => {
+                let length = *pick(&mut self.rng, &[1, 2000, METADATA_MAX, METADATA_MAX + 1]);
+                let new_metadata = vec![member_number; length];
                 let is_accepted = member.node.set_metadata(new_metadata.clone()).await.is_ok();
-                assert_eq!(
-                    is_accepted,
-                    new_metadata.len() <= METADATA_MAX,
-                    "metadata of {} bytes",
-                    new_metadata.len()
-                );
+                assert_eq!(is_accepted, length <= METADATA_MAX, "metadata of {length} bytes");
                 if is_accepted {
                     member.metadata = new_metadata;
                 }
@@ -148,6 +180,7 @@ impl World {
         );
     }
 
+    /// Checks that each member considers exactly the running members alive, and has their current metadata.
     async fn all_agree(&self) -> bool {
         let mut all_agree = true;
         for Member { node: observer, .. } in self.members.values() {
@@ -169,8 +202,7 @@ impl World {
     /// Starts a second process with the certificate of the first member. One of the two must report the conflict.
     async fn check_cloned_member(&mut self) {
         let credentials = self.draw_config(FIRST_MEMBER, self.is_ipv6).credentials;
-        let unused_number = MISCONFIGURED_MEMBER + 1;
-        let config = SwimConfig { credentials, ..self.draw_config(unused_number, self.is_ipv6) };
+        let config = SwimConfig { credentials, ..self.draw_config(CLONE_MEMBER, self.is_ipv6) };
         let clone = self.start(config).expect("a clone starts");
         let (clone_events, original_events) =
             tokio::join!(collect_events(&clone), collect_events(&self.members[&FIRST_MEMBER].node));
@@ -184,45 +216,41 @@ impl World {
         let mut config = self.draw_config(MISCONFIGURED_MEMBER, self.is_ipv6);
         let other_family_config = self.draw_config(MISCONFIGURED_MEMBER, !self.is_ipv6);
         let caller = Caller::Node(node_id(MISCONFIGURED_MEMBER.into()));
+        // This stays `None` if the member must refuse to start. Otherwise it starts, and cannot dial its peers.
         let mut expected_failure = None;
-        // A member does not start with the mistakes 0 to 3. With the others, it starts and cannot dial its peers.
-        let mistake = self.rng.below(7);
+        let mistake_index = below(&mut self.rng, MISTAKES.len());
+        let mistake = MISTAKES[mistake_index];
         match mistake {
-            // The ID or the name of the cluster contradicts the certificate.
-            0 => config.node_id = 1,
-            1 => config.cluster = "other".to_owned(),
-            2 => config.advertise_addr = Some(with_wildcard_ip(config.bind_addr)),
-            3 => config.bind_addr = other_family_config.bind_addr,
-            // The certificate is from another authority.
-            4 => {
+            Mistake::IdContradictsCertificate => config.node_id = FIRST_MEMBER.into(),
+            Mistake::ClusterContradictsCertificate => config.cluster = "other".to_owned(),
+            Mistake::AdvertisesWildcard => config.advertise_addr = Some(with_wildcard_ip(config.bind_addr)),
+            Mistake::BindsOtherAddressFamily => config.bind_addr = other_family_config.bind_addr,
+            Mistake::CertificateOfOtherAuthority => {
                 config.credentials = Some(credentials(caller, OTHER_AUTHORITY));
                 expected_failure = Some(DialFailure::OtherAuthority);
             }
-            // The member and its certificate belong to another cluster.
-            5 => {
+            Mistake::MemberOfOtherCluster => {
                 config.cluster = "other".to_owned();
                 let cluster = config.cluster.parse().expect("a valid name");
                 config.credentials = authority(TRUSTED_AUTHORITY).issue(Identity { caller, cluster }).ok();
                 expected_failure = Some(DialFailure::OtherCluster);
             }
-            // The only seed has an address of the other family.
-            _ => {
-                let peer_name = self.members[&FIRST_MEMBER]
-                    .node
-                    .address()
-                    .to_string()
-                    .parse()
-                    .expect("an address is a name");
-                config = SwimConfig { known_peers: vec![peer_name], ..other_family_config };
+            Mistake::SeedOfOtherAddressFamily => {
+                let seed_address = self.members[&FIRST_MEMBER].node.address();
+                let seed_name = seed_address.to_string().parse().expect("an address is a name");
+                config = SwimConfig { known_peers: vec![seed_name], ..other_family_config };
                 expected_failure = Some(DialFailure::AddressFamily);
             }
         }
         let misconfigured_member = match (mistake, self.start(config)) {
-            (0 | 1, Err(SwimNodeError::NotOurs(_)))
-            | (2, Err(SwimNodeError::Wildcard(_)))
-            | (3, Err(SwimNodeError::Family { .. })) => return,
-            (4.., Ok(misconfigured_member)) => misconfigured_member,
-            (_, start_result) => panic!("a member with mistake {mistake} has the result {start_result:?}"),
+            (Mistake::IdContradictsCertificate, Err(SwimNodeError::NotOurs(_)))
+            | (Mistake::ClusterContradictsCertificate, Err(SwimNodeError::NotOurs(_)))
+            | (Mistake::AdvertisesWildcard, Err(SwimNodeError::Wildcard(_)))
+            | (Mistake::BindsOtherAddressFamily, Err(SwimNodeError::Family { .. })) => return,
+            (_, Ok(node)) if expected_failure.is_some() => node,
+            (_, start_result) => {
+                panic!("a member with mistake {mistake_index} has the result {start_result:?}")
+            }
         };
         let is_expected =
             |event| matches!(event, Event::DialFailed(_, failure) if Some(failure) == expected_failure);
@@ -233,7 +261,7 @@ impl World {
     }
 }
 
-/// Collects the events of a member for a while.
+/// Collects the events of a member for [`AGREEMENT_TIMEOUT`].
 async fn collect_events(member: &SwimNode) -> Vec<Event> {
     let mut events = member.events();
     sleep(AGREEMENT_TIMEOUT).await;

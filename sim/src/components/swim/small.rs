@@ -5,7 +5,9 @@
 //! four messages are in flight; further ones are lost. Each member draws its probe targets and gossip targets from
 //! its seed: only one sequence of these draws is tried, with all orders of the events that follow. Two states are
 //! considered the same if the members have the same tables, suspicions, backlogs and clocks, and the same messages
-//! are in flight. The other internals of a member have no hash.
+//! are in flight. The other internals of a member do not implement `Hash`.
+//!
+//! A member is identified by its *slot*, which is the index of its host.
 
 use core::hash::{Hash, Hasher};
 use core::net::SocketAddr;
@@ -20,7 +22,7 @@ use rivven_cluster::swim::{
 };
 use rivven_cluster::time::Instant;
 
-use super::world::{address_of, id_of, slot_of};
+use super::world::{Claim, address_of, id_of, slot_of};
 use crate::components::shared::Shared;
 use crate::kit::search::explore::{Fingerprint, SmallWorld};
 
@@ -28,8 +30,12 @@ use crate::kit::search::explore::{Fingerprint, SmallWorld};
 const MEMBER_COUNT: usize = 3;
 /// Maximum number of messages in flight. Further ones are lost.
 const IN_FLIGHT_MAX: usize = 4;
-/// Base of the wall clock in seconds. Each start of a member is 10 seconds later.
+/// Wall clock before the first start of a member, in seconds.
 const WALL_START_SECONDS: u32 = 1_800_000_000;
+/// Advance of the wall clock with each start of a member, which gives the new process a later generation.
+const WALL_SECONDS_PER_BOOT: u32 = 10;
+/// Number of low bits that hold the requester's ID in the [`CallId`] that the receiver of a request sees.
+const REQUESTER_ID_BITS: u32 = 8;
 /// Timeouts that are short, so that a suspicion ends after a few timers.
 const TIMING: Timing = Timing {
     suspicion_min: Some(Duration::from_secs(1)),
@@ -52,7 +58,7 @@ pub struct Budget {
     pub crashes: u8,
     /// Number of members that may leave.
     pub leaves: u8,
-    /// Number of times that a member may change its metadata, which gives it a later epoch.
+    /// Number of metadata changes. Each gives its member a later epoch.
     pub words: u8,
     /// Number of messages that may arrive twice.
     pub repeats: u8,
@@ -68,7 +74,7 @@ pub const BUDGETS: [Budget; 4] = [
     Budget { timers: 1, crashes: 1, leaves: 1, ..EMPTY_BUDGET },
 ];
 
-/// An event that can happen.
+/// An event that can happen. It names a member by its slot, and a message by its hash.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
     /// The next timer of this member fires.
@@ -95,6 +101,7 @@ struct Message {
     body: MessageBody,
 }
 
+/// A datagram, or a request or its response on a stream.
 #[derive(Clone, Debug)]
 enum MessageBody {
     Datagram(Vec<u8>),
@@ -103,24 +110,25 @@ enum MessageBody {
 }
 
 impl Hash for Message {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.from, self.to).hash(state);
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        (self.from, self.to).hash(hasher);
+        // The numbers tell the variants apart. `Question` and `Answer` do not implement `Hash`, so their text is hashed.
         match &self.body {
-            MessageBody::Datagram(bytes) => (0, bytes).hash(state),
-            MessageBody::Question(call, question) => (1, call, format!("{question:?}")).hash(state),
-            MessageBody::Answer(call, answer) => (2, call, format!("{answer:?}")).hash(state),
+            MessageBody::Datagram(bytes) => (0, bytes).hash(hasher),
+            MessageBody::Question(call, question) => (1, call, format!("{question:?}")).hash(hasher),
+            MessageBody::Answer(call, answer) => (2, call, format!("{answer:?}")).hash(hasher),
         }
     }
 }
 
-/// Slot of a member, and the state that its checks need.
+/// The host of a member, which outlives its processes, with the history that the checks need.
 #[derive(Clone)]
 struct Host {
     /// The member; `None` after a crash.
     swim: Option<Swim>,
     /// The member's own clock.
     now: Instant,
-    /// Number of processes that have started in this slot.
+    /// Boot number of the latest process, counted from 1.
     boot_number: u32,
     /// Highest epoch that the member ever created.
     highest_epoch: Epoch,
@@ -129,11 +137,12 @@ struct Host {
 }
 
 impl Hash for Host {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.boot_number, self.now, self.highest_epoch, self.left_epoch).hash(state);
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        (self.boot_number, self.now, self.highest_epoch, self.left_epoch).hash(hasher);
         let Some(swim) = &self.swim else { return };
-        let ranked_table = table_of(swim).map(|claim| claim.map(|(epoch, state)| (epoch, precedence(state))));
-        (ranked_table, swim.suspicions(), swim.health(), swim.backlog(), swim.deadline()).hash(state);
+        let to_hashable = |claim: Claim| (claim.epoch, precedence(claim.state));
+        let table = table_of(swim).map(|claim| claim.map(to_hashable));
+        (table, swim.suspicions(), swim.health(), swim.backlog(), swim.deadline()).hash(hasher);
     }
 }
 
@@ -141,7 +150,6 @@ impl Hash for Host {
 #[derive(Clone)]
 pub struct Small {
     hosts: Vec<Shared<Host>>,
-    /// Messages in flight.
     in_flight: Vec<Shared<Message>>,
     remaining_budget: Budget,
 }
@@ -151,9 +159,10 @@ impl Small {
     #[must_use]
     pub fn new(budget: Budget) -> Small {
         let new_host = |slot| {
-            let swim = start_member(slot, 1, Instant::ORIGIN);
+            let boot_number = 1;
+            let swim = start_member(slot, boot_number, Instant::ORIGIN);
             let highest_epoch = swim.record().epoch;
-            Host { swim: Some(swim), now: Instant::ORIGIN, boot_number: 1, highest_epoch, left_epoch: None }
+            Host { swim: Some(swim), now: Instant::ORIGIN, boot_number, highest_epoch, left_epoch: None }
         };
         let mut hosts: Vec<Host> = (0..MEMBER_COUNT).map(new_host).collect();
         let records: Vec<_> =
@@ -164,20 +173,19 @@ impl Small {
                 swim.introduce(peer_record);
             }
         }
-        let timer_budget = budget.timers;
         let mut small = Small {
             hosts: hosts.into_iter().map(Shared::new).collect(),
             in_flight: Vec::new(),
             remaining_budget: budget,
         };
-        // The timers whose messages are lost do not count against the budget.
+        // The first member begins cut off from the others. Its timers in this phase have a budget of their own.
         small.remaining_budget.timers = budget.lost;
         for _ in 0..budget.lost {
             let first_member = 0;
             small.happen(&Event::Timer(first_member));
             small.in_flight.clear();
         }
-        small.remaining_budget.timers = timer_budget;
+        small.remaining_budget.timers = budget.timers;
         small
     }
 
@@ -194,8 +202,8 @@ impl Small {
                 Output::Ask { call, to, question } => {
                     (slot_at(to.address), MessageBody::Question(call, question))
                 }
-                Output::Answer { call, answer } => {
-                    let (requester, call) = split_call_id(call);
+                Output::Answer { call: combined_call, answer } => {
+                    let (requester, call) = split_call_id(combined_call);
                     (requester, MessageBody::Answer(call, answer))
                 }
                 Output::Resolve(_) | Output::Event(_) => continue,
@@ -213,9 +221,8 @@ impl Small {
     fn deliver(&mut self, message: &Message) {
         let Message { from, to, body } = message.clone();
         let from_id = id_of(from);
-        let via = address_of(from);
         let input = match body {
-            MessageBody::Datagram(bytes) => Input::Datagram { from: from_id, via, bytes },
+            MessageBody::Datagram(bytes) => Input::Datagram { from: from_id, via: address_of(from), bytes },
             MessageBody::Question(call, question) => {
                 Input::Asked { call: combine_call_id(from, call), from: from_id, question }
             }
@@ -235,23 +242,23 @@ impl Small {
                 new_claim >= old_claim,
                 "member {slot} held {subject} as {old_claim:?}, and holds it as {new_claim:?}"
             );
-            let (old_epoch, old_state) = *old_claim;
-            let (new_epoch, new_state) = *new_claim;
-            let skips_suspicion = new_state == State::Dead && old_state == State::Alive;
+            let skips_suspicion = old_claim.state == State::Alive && new_claim.state == State::Dead;
             assert!(!skips_suspicion, "member {slot} holds {subject} dead, and never suspected it");
-            let has_returned = old_state == State::Left && new_state != State::Left;
+            // A member that has left can rejoin only after a restart, which begins a new generation.
+            let has_rejoined = old_claim.state == State::Left && new_claim.state != State::Left;
             assert!(
-                !has_returned || new_epoch.generation() > old_epoch.generation(),
+                !has_rejoined || new_claim.epoch.generation() > old_claim.epoch.generation(),
                 "member {slot}: {subject} has come back in the start that it had left in"
             );
         }
         for (subject, claim) in table_after.iter().enumerate() {
-            let Some((epoch, state)) = *claim else { continue };
+            let Some(Claim { epoch, state }) = *claim else { continue };
             let host = &self.hosts[subject];
             assert!(
                 epoch <= host.highest_epoch,
                 "member {slot} holds {subject} at an epoch that it never had"
             );
+            // The claim may be about the process that left last, or about an earlier one.
             let has_left =
                 host.left_epoch.is_some_and(|left_epoch| epoch.generation() <= left_epoch.generation());
             assert!(state != State::Left || has_left, "member {slot} holds {subject} gone");
@@ -297,8 +304,8 @@ impl SmallWorld for Small {
             Event::Timer(slot) => {
                 self.remaining_budget.timers -= 1;
                 let host = &mut *self.hosts[slot];
-                let due = host.swim.as_ref().and_then(Machine::deadline);
-                host.now = host.now.max(due.expect("a timer is set"));
+                let deadline = host.swim.as_ref().and_then(Machine::deadline);
+                host.now = host.now.max(deadline.expect("a timer is set"));
                 self.step(slot, |swim, now| swim.handle_timeout(now));
             }
             Event::Deliver(message_hash) | Event::Repeat(message_hash) => {
@@ -320,8 +327,8 @@ impl SmallWorld for Small {
                 host.boot_number += 1;
                 let mut swim = start_member(slot, host.boot_number, host.now);
                 // The restarted member knows only the IDs and the addresses of the others.
-                for other in (0..MEMBER_COUNT).filter(|other| *other != slot) {
-                    swim.handle(host.now, Input::Met { id: id_of(other), address: address_of(other) });
+                for peer in (0..MEMBER_COUNT).filter(|peer| *peer != slot) {
+                    swim.handle(host.now, Input::Met { id: id_of(peer), address: address_of(peer) });
                 }
                 host.highest_epoch = host.highest_epoch.max(swim.record().epoch);
                 host.swim = Some(swim);
@@ -357,11 +364,14 @@ impl SmallWorld for Small {
     }
 }
 
-/// The epoch and the state that one member holds about each member, by slot; `None` for a member that it does not know.
-type Table = [Option<(Epoch, State)>; MEMBER_COUNT];
+/// A member's claim about each member, by slot; `None` for a member that it does not know.
+type Table = [Option<Claim>; MEMBER_COUNT];
 
 fn table_of(swim: &Swim) -> Table {
-    core::array::from_fn(|other| swim.member(id_of(other)).map(|member| (member.record.epoch, member.state)))
+    core::array::from_fn(|slot| {
+        let member = swim.member(id_of(slot))?;
+        Some(Claim { epoch: member.record.epoch, state: member.state })
+    })
 }
 
 /// Returns the precedence of a state within one epoch, as a number that can be hashed.
@@ -378,9 +388,10 @@ fn start_member(slot: usize, boot_number: u32, now: Instant) -> Swim {
     let cluster = "small".parse().expect("a name");
     let mut config = Config::new(id_of(slot), cluster, address_of(slot), boot_number);
     config.timing = TIMING;
-    let process_number = id_of(slot).value() << 16 | u64::from(boot_number);
-    let seed = Seed::new(0).child("member", process_number);
-    let start = Start { wall: WallSeconds(WALL_START_SECONDS + 10 * boot_number), remembered: None, seed };
+    let unique_process_number = (id_of(slot).value() << 16) | u64::from(boot_number);
+    let seed = Seed::new(0).child("member", unique_process_number);
+    let wall = WallSeconds(WALL_START_SECONDS + WALL_SECONDS_PER_BOOT * boot_number);
+    let start = Start { wall, remembered: None, seed };
     Swim::start(config, start, now).expect("a sound configuration")
 }
 
@@ -388,13 +399,14 @@ fn slot_at(address: SocketAddr) -> usize {
     (0..MEMBER_COUNT).find(|slot| address_of(*slot) == address).expect("the address of a member")
 }
 
-/// Returns the ID of a request at its receiver, whose lowest byte is the ID of the requester.
-fn combine_call_id(requester: usize, call: CallId) -> CallId {
-    CallId(call.0 << 8 | id_of(requester).value())
+/// Returns the ID that the receiver of a request sees. It includes the requester, so that the answer finds its way back.
+fn combine_call_id(requester: usize, CallId(call): CallId) -> CallId {
+    CallId((call << REQUESTER_ID_BITS) | id_of(requester).value())
 }
 
-/// Returns the requester and its own ID of the request. This inverts [`combine_call_id`].
-fn split_call_id(call: CallId) -> (usize, CallId) {
-    let requester = NodeId::new(call.0 & 0xff).expect("it was put there");
-    (slot_of(requester), CallId(call.0 >> 8))
+/// Returns the requester's slot, and the ID that it gave to the request. This inverts [`combine_call_id`].
+fn split_call_id(CallId(combined_call): CallId) -> (usize, CallId) {
+    let requester_mask = (1 << REQUESTER_ID_BITS) - 1;
+    let requester_id = NodeId::new(combined_call & requester_mask).expect("it was put there");
+    (slot_of(requester_id), CallId(combined_call >> REQUESTER_ID_BITS))
 }

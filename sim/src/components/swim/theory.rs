@@ -1,17 +1,19 @@
-//! Measurements of what SWIM, Lifeguard and arithmetic promise, taken from the production state machine.
+//! Measures the production state machine, and compares the results with the predictions of SWIM and Lifeguard.
 //!
 //! Each measurement takes a size and a seed, and returns expected values beside measured ones. The theory:
 //!
 //! * *First detection.* Each of `n - 1` members probes one of `n - 1` others per period. So the round in which a
 //!   crashed member is first probed has a geometric distribution with `p = 1 - (1 - 1/(n-1))^(n-1)`. Its mean is
 //!   `1/p` rounds, which tends to `e/(e-1) = 1.582` (SWIM §3.1). That holds if each target is drawn independently.
-//!   Our members probe their targets in turn, so a given member has not probed the crashed one after k rounds with
+//!   Our members probe their targets round-robin, so a given member has not probed the crashed one after k rounds with
 //!   probability `1 - k/(n-1)`. The mean is then `Σ (1 - k/(n-1))^(n-1)`: the same limit, but 1.482 instead of 1.530
-//!   among ten. Measured in time, a member is probed once per period on average: the first probe after a crash comes
-//!   after `(n-1)/n` periods on average, and fails one period later.
+//!   among ten members. Measured in time, a member is probed once per period on average: the first probe after a
+//!   crash comes after `(n-1)/n` periods on average, and fails one period later.
 //! * *Load.* One ping and one ack per member and period, whatever the size (SWIM §3.1).
 //! * *Dissemination.* A rumor with fanout f reaches all members in `O(log n)` rounds (SWIM §4.1).
 //! * *False suspicions* with independent loss p and k helpers: `(1 - (1-p)²)(1 - (1-p)⁴)^k` per probe.
+//!
+//! A protocol period lasts one second here, so seconds and periods are interchangeable.
 
 use core::time::Duration;
 
@@ -45,7 +47,7 @@ impl Gate {
         }
     }
 
-    /// Requires a measured value that does not exceed a limit.
+    /// Requires a measured value that does not exceed a limit. `None` means that the awaited event never happened.
     fn at_most(name: &str, limit: f64, unit: &str, measured: Option<f64>) -> Gate {
         Gate {
             name: name.to_owned(),
@@ -56,8 +58,13 @@ impl Gate {
     }
 
     /// Requires something to have happened within a number of seconds.
-    fn within_seconds(name: &str, seconds: f64, elapsed: Option<Duration>) -> Gate {
-        Gate::at_most(name, seconds, "s", elapsed.map(|elapsed| elapsed.as_secs_f64()))
+    fn within_seconds(name: &str, limit_seconds: f64, elapsed: Option<Duration>) -> Gate {
+        Gate::at_most(name, limit_seconds, "s", elapsed.map(|elapsed| elapsed.as_secs_f64()))
+    }
+
+    /// Requires that no member was declared dead.
+    fn no_deaths(name: &str, death_count: u64) -> Gate {
+        Gate::at_most(name, 0.0, NO_UNIT, Some(to_f64(death_count)))
     }
 }
 
@@ -65,14 +72,24 @@ impl Gate {
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of members above which the measurement of detection is cut short, and has wider tolerances.
 const LARGE_CLUSTER_MEMBERS: usize = 5000;
+/// Time for which the members run before a measurement begins.
+const WARM_UP: Duration = Duration::from_secs(3);
+/// Parts per million in one percent.
+const PPM_PER_PERCENT: u64 = 10_000;
+/// Unit of a plain number.
+const NO_UNIT: &str = "";
 
 #[expect(clippy::as_conversions, clippy::cast_precision_loss, reason = "counts below 2^52")]
 fn to_f64(n: u64) -> f64 {
     n as f64
 }
 
+fn count_to_f64(count: usize) -> f64 {
+    to_f64(to_u64(count))
+}
+
 fn mean(values: &[f64]) -> f64 {
-    values.iter().sum::<f64>() / to_f64(to_u64(values.len()))
+    values.iter().sum::<f64>() / count_to_f64(values.len())
 }
 
 /// Returns the sum of a counter over the running members.
@@ -80,13 +97,13 @@ fn sum_over_members(world: &World, counter: fn(&Stats) -> u64) -> u64 {
     world.running().map(|(_, swim)| counter(swim.stats())).sum()
 }
 
-/// Returns the value below which the given share of the values lies.
+/// Returns a quantile by the nearest-rank method, or 0 if there are no values.
 fn quantile(values: &[f64], share: f64) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
-    let rank = (0..sorted.len())
-        .filter(|position| to_f64(to_u64(*position)) < share * to_f64(to_u64(sorted.len())))
-        .count();
+    // The rank counts from 1, and is `ceil(share * len)`. Counting it avoids a cast from `f64`.
+    let fractional_rank = share * count_to_f64(sorted.len());
+    let rank = (0..sorted.len()).filter(|position| count_to_f64(*position) < fractional_rank).count();
     sorted.get(rank.saturating_sub(1)).copied().unwrap_or_default()
 }
 
@@ -94,14 +111,15 @@ fn quantile(values: &[f64], share: f64) -> f64 {
 #[must_use]
 pub fn quiet_load(member_count: usize, seed: u64) -> Gate {
     let mut world = World::new(Setting::new(member_count, seed));
-    world.run_for(Duration::from_secs(3));
+    world.run_for(WARM_UP);
     let datagrams_before = world.datagrams;
-    // A protocol period lasts one second.
     let period_count = 20_u32;
     world.run_for(Duration::from_secs(u64::from(period_count)));
     let sent_per_member_and_period =
         to_f64(world.datagrams - datagrams_before) / to_f64(to_u64(member_count) * u64::from(period_count));
-    Gate::close_to("messages a member and period", 2.0, 0.025, sent_per_member_and_period)
+    let ping_and_ack = 2.0;
+    let tolerance = 0.025;
+    Gate::close_to("messages a member and period", ping_and_ack, tolerance, sent_per_member_and_period)
 }
 
 /// Checks that every running member considers exactly the running members alive.
@@ -109,9 +127,9 @@ pub fn quiet_load(member_count: usize, seed: u64) -> Gate {
 pub fn agrees_on_membership(world: &World) -> bool {
     let running_count = world.running().count();
     let mut members = world.running();
-    let Some((_, first)) = members.next() else { return true };
-    let first_hash = first.membership_hash();
-    first.size() == running_count
+    let Some((_, first_member)) = members.next() else { return true };
+    let first_hash = first_member.membership_hash();
+    first_member.size() == running_count
         && members.all(|(_, swim)| swim.size() == running_count && swim.membership_hash() == first_hash)
 }
 
@@ -121,11 +139,11 @@ pub(super) fn agrees_without_suspects(world: &World) -> bool {
         && world.running().all(|(_, swim)| swim.members().all(|member| member.state == State::Alive))
 }
 
-/// Checks that no running member considers `member` alive or suspect.
+/// Checks that no running member considers the member in `slot` alive or suspect.
 #[must_use]
-pub fn is_dead_to_all(world: &World, member: usize) -> bool {
+pub fn is_dead_to_all(world: &World, slot: usize) -> bool {
     world.running().all(|(_, swim)| {
-        let state = swim.member(id_of(member)).map(|member| member.state);
+        let state = swim.member(id_of(slot)).map(|member| member.state);
         state.is_none_or(|state| !state.is_live())
     })
 }
@@ -139,15 +157,16 @@ pub fn detection(member_count: usize, crash_count: usize, seed: u64) -> Vec<Gate
     let mut full_detection_times = Vec::new();
     let mut run_number = 0;
     while detection_rounds.len() < crash_count {
+        // The large prime keeps the runs of neighboring seeds apart.
         let run_seed = seed.wrapping_mul(1_000_003).wrapping_add(run_number);
         let mut world = World::new(Setting::new(member_count, run_seed));
         run_number += 1;
         // The crashes happen at different points of the protocol period.
-        world.run_for(Duration::from_secs(3) + Duration::from_millis(run_number * 37 % 1000));
+        world.run_for(WARM_UP + Duration::from_millis(run_number * 37 % 1000));
         // The stride of 97 scatters the victims over the slots.
         let victims: Vec<usize> = (0..crashes_per_run).map(|index| (index * 97 + 1) % member_count).collect();
         let crashed_at = world.now();
-        for victim in victims.iter() {
+        for victim in &victims {
             world.crash(*victim);
         }
         let timeout = Duration::from_secs(if member_count > LARGE_CLUSTER_MEMBERS { 8 } else { 150 });
@@ -157,24 +176,22 @@ pub fn detection(member_count: usize, crash_count: usize, seed: u64) -> Vec<Gate
             full_detection_times.push(elapsed.as_secs_f64());
         }
         for victim in &victims {
-            // The keys are `(crashed, sender)`, so this range covers all senders.
-            let keys_of_victim = (*victim, 0)..(*victim + 1, 0);
-            let pings = world.pings_to_crashed.range(keys_of_victim).map(|(_, at)| *at);
-            let Some(first_ping_at) = pings.min() else { continue };
-            let wait = first_ping_at.saturating_since(crashed_at).as_secs_f64();
-            first_probe_waits.push(wait);
-            detection_rounds.push(wait.floor() + 1.0);
+            let Some(first_ping_at) = world.first_ping_while_down.get(victim) else { continue };
+            let wait_periods = first_ping_at.saturating_since(crashed_at).as_secs_f64();
+            first_probe_waits.push(wait_periods);
+            // Rounds count from 1.
+            detection_rounds.push(wait_periods.floor() + 1.0);
         }
     }
-    let other_member_count = to_f64(to_u64(member_count - 1));
+    let other_member_count = count_to_f64(member_count - 1);
     // The sum over k of `(1 - k/(n-1))^(n-1)`, as the module's documentation derives it.
     let expected_rounds: f64 = (0..member_count)
-        .map(|k| (1.0 - to_f64(to_u64(k)) / other_member_count).max(0.0).powf(other_member_count))
+        .map(|k| (1.0 - count_to_f64(k) / other_member_count).max(0.0).powf(other_member_count))
         .sum();
-    // The bounds of 5 % are meant for 1500 samples. With fewer samples they are three standard errors: the standard
-    // deviation of the rounds is 0.6 of their mean, and that of the waits, which are about exponential, is their
-    // mean.
-    let three_standard_errors = 3.0 / to_f64(to_u64(detection_rounds.len())).sqrt();
+    // The tolerance is 5 % from 1500 samples on. With fewer samples it is three standard errors, relative to the mean.
+    // The waits are about exponential, so their standard deviation equals their mean. That of the rounds is 0.6 of
+    // their mean.
+    let three_standard_errors = 3.0 / count_to_f64(detection_rounds.len()).sqrt();
     let (rounds_tolerance, waits_tolerance) = if member_count > LARGE_CLUSTER_MEMBERS {
         (0.15, 0.15)
     } else if detection_rounds.len() >= 1500 {
@@ -204,15 +221,18 @@ pub fn detection(member_count: usize, crash_count: usize, seed: u64) -> Vec<Gate
     gates
 }
 
-/// Returns the maximum suspicion timeout of `Timing::LAN`: `α β max(1, log10 n)` periods, with α = 4 and β = 6.
+/// Returns the maximum suspicion timeout of `Timing::LAN`: `α β max(1, log10 n)` periods (Lifeguard §4).
 #[must_use]
 pub fn longest_suspicion_timeout(member_count: usize) -> Duration {
-    Duration::from_secs_f64(24.0 * to_f64(to_u64(member_count)).log10().max(1.0))
+    let alpha = 4.0;
+    let beta = 6.0;
+    Duration::from_secs_f64(alpha * beta * count_to_f64(member_count).log10().max(1.0))
 }
 
 /// Returns the time within which the manual promises that all survivors detect a mass failure.
 #[must_use]
 pub fn mass_failure_limit(member_count: usize) -> Duration {
+    // The manual allows 15 s, plus 1 s for every 64 members, on top of the suspicion timeout.
     longest_suspicion_timeout(member_count) + Duration::from_secs(15 + to_u64(member_count) / 64)
 }
 
@@ -220,7 +240,7 @@ pub fn mass_failure_limit(member_count: usize) -> Duration {
 #[must_use]
 pub fn mass_failure(member_count: usize, survivor_count: usize, seed: u64) -> Gate {
     let mut world = World::new(Setting::new(member_count, seed));
-    world.run_for(Duration::from_secs(3));
+    world.run_for(WARM_UP);
     for slot in survivor_count..member_count {
         world.crash(slot);
     }
@@ -236,20 +256,20 @@ pub fn mass_failure(member_count: usize, survivor_count: usize, seed: u64) -> Ga
 #[must_use]
 pub fn dissemination(member_count: usize, attempt_count: u64, seed: u64) -> Gate {
     let mut world = World::new(Setting::new(member_count, seed));
-    world.run_for(Duration::from_secs(3));
+    world.run_for(WARM_UP);
     let mut spread_times = Vec::new();
     for attempt in 0..attempt_count {
         // The stride of 13 scatters the changing members over the slots.
-        let member = to_usize(attempt * 13) % member_count;
-        world.send_input(member, Input::Describe(attempt.to_le_bytes().to_vec()));
+        let slot = to_usize(attempt * 13) % member_count;
+        world.send_input(slot, Input::Describe(attempt.to_le_bytes().to_vec()));
         world.run_for(Duration::from_millis(1));
-        let epoch = world.swim(member).expect("it runs").record().epoch;
-        let informed_count_min = to_u64(member_count) - to_u64(member_count / 10_000);
+        let epoch = world.swim(slot).expect("it runs").record().epoch;
+        let informed_count_min = member_count - member_count / 10_000;
         let has_spread = |world: &World| {
             let informed_members = world.running().filter(|(_, swim)| {
-                swim.member(id_of(member)).is_some_and(|member| member.record.epoch == epoch)
+                swim.member(id_of(slot)).is_some_and(|member| member.record.epoch == epoch)
             });
-            to_u64(informed_members.count()) >= informed_count_min
+            informed_members.count() >= informed_count_min
         };
         if let Some(elapsed) = world.run_until_done(CHECK_INTERVAL, Duration::from_secs(30), has_spread) {
             spread_times.push(elapsed.as_secs_f64());
@@ -263,10 +283,11 @@ pub fn dissemination(member_count: usize, attempt_count: u64, seed: u64) -> Gate
 
 /// Returns the rounds that a rumor needs to reach 99.99 % of n members.
 ///
-/// By the logistic law, it has reached the share `1 / (1 + (n+1) e^(-f t / 2))` after t rounds. The fanout f is 3.
+/// By the logistic law, it has reached the share `1 / (1 + (n+1) e^(-f t / 2))` after t rounds. The fanout is f.
 fn rumor_rounds(member_count: usize) -> f64 {
-    let n = to_f64(to_u64(member_count));
-    let reached_share = |rounds: f64| 1.0 / (1.0 + (n + 1.0) * (-1.5 * rounds).exp());
+    let n = count_to_f64(member_count);
+    let fanout: f64 = 3.0;
+    let reached_share = |rounds: f64| 1.0 / (1.0 + (n + 1.0) * (-fanout / 2.0 * rounds).exp());
     let mut rounds = 1.0;
     while reached_share(rounds) < 0.9999 {
         rounds += 1.0;
@@ -278,11 +299,12 @@ fn rumor_rounds(member_count: usize) -> f64 {
 #[must_use]
 pub fn merge(member_count: usize, partition_seconds: u64, seed: u64) -> Vec<Gate> {
     let mut world = World::new(Setting::new(member_count, seed));
-    world.run_for(Duration::from_secs(3));
+    world.run_for(WARM_UP);
     world.split(member_count / 2);
     world.run_for(Duration::from_secs(partition_seconds));
     world.reunite();
     world.event_filter = is_death;
+    // The first member stands for all: it considers this many members dead when the partition heals.
     let declared_dead_count = world.running().next().map_or(0, |(_, swim)| member_count - swim.size());
     let datagrams_before = world.datagrams;
     let limit_seconds = if member_count <= 100 {
@@ -302,11 +324,9 @@ pub fn merge(member_count: usize, partition_seconds: u64, seed: u64) -> Vec<Gate
     );
     vec![
         Gate::within_seconds(&name, to_f64(limit_seconds), elapsed),
-        Gate::at_most(
+        Gate::no_deaths(
             &format!("healthy members declared dead in the merge after {partition_seconds} s"),
-            0.0,
-            "",
-            Some(to_f64(to_u64(death_count))),
+            to_u64(death_count),
         ),
     ]
 }
@@ -315,17 +335,13 @@ pub fn merge(member_count: usize, partition_seconds: u64, seed: u64) -> Vec<Gate
 #[must_use]
 pub fn join(member_count: usize, seed: u64) -> Vec<Gate> {
     let mut world = World::new(Setting::new(member_count, seed));
-    world.run_for(Duration::from_secs(3));
+    world.run_for(WARM_UP);
     let joiner = world.join();
-    let joiner_table_size = |world: &World| world.swim(joiner).map_or(0, |swim| swim.size());
-    let time_to_know_all = world.run_until_done(CHECK_INTERVAL, Duration::from_secs(60), |world| {
-        joiner_table_size(world) > member_count
-    });
+    let knows_all = |world: &World| world.swim(joiner).is_some_and(|swim| swim.size() > member_count);
+    let time_to_know_all = world.run_until_done(CHECK_INTERVAL, Duration::from_secs(60), knows_all);
     let time_to_agree = world.run_until_done(CHECK_INTERVAL, Duration::from_secs(60), agrees_on_membership);
-    let total_time = match (time_to_know_all, time_to_agree) {
-        (Some(first_phase), Some(second_phase)) => Some(first_phase + second_phase),
-        _ => None,
-    };
+    let total_time =
+        time_to_know_all.zip(time_to_agree).map(|(first_phase, second_phase)| first_phase + second_phase);
     let limit_seconds = if member_count <= 1000 { 3.0 } else { 10.0 };
     vec![
         Gate::within_seconds("a newcomer knows all", limit_seconds, time_to_know_all),
@@ -334,38 +350,43 @@ pub fn join(member_count: usize, seed: u64) -> Vec<Gate> {
 }
 
 /// Measures the false deaths per member and hour when datagrams are lost.
+///
+/// `member_hours` is the length of the run in hours, multiplied by the number of members.
 #[must_use]
 pub fn false_deaths(member_count: usize, loss_percent: u64, member_hours: u64, seed: u64) -> Gate {
-    let setting = Setting { loss_ppm: loss_percent * 10_000, ..Setting::new(member_count, seed) };
+    let setting = Setting { loss_ppm: loss_percent * PPM_PER_PERCENT, ..Setting::new(member_count, seed) };
     let mut world = World::new(setting);
     let seconds = member_hours * 3600 / to_u64(member_count);
     world.run_for(Duration::from_secs(seconds));
     let death_count = sum_over_members(&world, |stats| stats.declared_dead);
-    let limit = if loss_percent <= 10 { 0.0 } else { 0.05 };
+    let rate_max = if loss_percent <= 10 { 0.0 } else { 0.05 };
     let name = format!("false deaths a member and hour at {loss_percent} % loss, {member_hours} h");
-    Gate::at_most(&name, limit, "", Some(to_f64(death_count) / to_f64(member_hours)))
+    Gate::at_most(&name, rate_max, NO_UNIT, Some(to_f64(death_count) / to_f64(member_hours)))
 }
 
 /// Measures the share of probes that fail although their target is healthy, without the probe over a stream.
 #[must_use]
 pub fn false_suspicions(loss_percent: u64, failed_probes_min: u64, seed: u64) -> Gate {
     let caution = Caution { stream_ping: false, awareness: false, ..Caution::ALL };
-    let setting = Setting { loss_ppm: loss_percent * 10_000, caution, ..Setting::new(100, seed) };
-    let p = to_f64(loss_percent) / 100.0;
+    let setting = Setting { loss_ppm: loss_percent * PPM_PER_PERCENT, caution, ..Setting::new(100, seed) };
+    let delivery_probability = 1.0 - to_f64(loss_percent) / 100.0;
     // The direct probe needs two datagrams, and the probe through each of the three helpers needs four.
-    let expected_share = (1.0 - (1.0 - p).powi(2)) * (1.0 - (1.0 - p).powi(4)).powi(3);
+    let direct_failure_probability = 1.0 - delivery_probability.powi(2);
+    let indirect_failure_probability = 1.0 - delivery_probability.powi(4);
+    let expected_share = direct_failure_probability * indirect_failure_probability.powi(3);
     let mut world = World::new(setting);
     // Runs until there are enough failures for a small error of the mean.
     while sum_over_members(&world, |stats| stats.probes_failed) < failed_probes_min {
         world.run_for(Duration::from_secs(10));
     }
     let failed_probe_count = sum_over_members(&world, |stats| stats.probes_failed);
-    let measured = to_f64(failed_probe_count) / to_f64(sum_over_members(&world, |stats| stats.probes));
+    let measured_share = to_f64(failed_probe_count) / to_f64(sum_over_members(&world, |stats| stats.probes));
+    let tolerance = 0.1;
     Gate::close_to(
         &format!("probes that fail at {loss_percent} % loss, a thousand"),
         expected_share * 1e3,
-        0.1,
-        measured * 1e3,
+        tolerance,
+        measured_share * 1e3,
     )
 }
 
@@ -376,7 +397,8 @@ pub fn pause(member_count: usize, attempt_count: u64, seed: u64) -> Gate {
     for attempt in 0..attempt_count {
         let mut world = World::new(Setting::new(member_count, seed + attempt));
         world.event_filter = is_death;
-        world.run_for(Duration::from_secs(3) + Duration::from_millis(attempt * 91));
+        // The pauses begin at different points of the protocol period.
+        world.run_for(WARM_UP + Duration::from_millis(attempt * 91));
         let paused_member = 0;
         world.pause(paused_member, Duration::from_secs(30));
         world.run_for(Duration::from_secs(90));
@@ -384,7 +406,7 @@ pub fn pause(member_count: usize, attempt_count: u64, seed: u64) -> Gate {
     }
     let name =
         format!("healthy members declared dead by one that was stopped for 30 s, {attempt_count} runs");
-    Gate::at_most(&name, 0.0, "", Some(to_f64(death_count)))
+    Gate::no_deaths(&name, death_count)
 }
 
 /// Repeats Lifeguard's experiment: some of a hundred members are paused again and again. Compares the false deaths of
@@ -393,6 +415,7 @@ pub fn pause(member_count: usize, attempt_count: u64, seed: u64) -> Gate {
 pub fn lifeguard(seed: u64) -> Vec<Gate> {
     let deaths_without_lifeguard = false_deaths_with_slow_members(Caution::NONE, seed);
     let deaths_with_lifeguard = false_deaths_with_slow_members(Caution::ALL, seed);
+    // The divisor is at least 1, because Lifeguard may prevent all false deaths.
     let factor = to_f64(deaths_without_lifeguard) / to_f64(deaths_with_lifeguard.max(1));
     vec![Gate {
         name: "false deaths of healthy members, plain SWIM against ours".to_owned(),
@@ -430,7 +453,7 @@ fn false_deaths_with_slow_members(caution: Caution, seed: u64) -> u64 {
 #[must_use]
 pub fn churn(member_count: usize, minutes: u64, seed: u64) -> Vec<Gate> {
     let mut world = World::new(Setting::new(member_count, seed));
-    world.run_for(Duration::from_secs(3));
+    world.run_for(WARM_UP);
     let crashes_per_minute = member_count / 20;
     let crashes_per_second = (crashes_per_minute / 60).max(1);
     let downtime_seconds = 30;
@@ -442,9 +465,11 @@ pub fn churn(member_count: usize, minutes: u64, seed: u64) -> Vec<Gate> {
                 world.crash(next_victim);
                 restarts_by_second.entry(second + downtime_seconds).or_default().push(next_victim);
             }
-            // The members crash in turn, except for the seeds.
-            next_victim = SEED_MEMBER_COUNT
-                + (next_victim + 1 - SEED_MEMBER_COUNT) % (member_count - SEED_MEMBER_COUNT);
+            // The members crash round-robin, except for the seed members, which have the first slots.
+            next_victim += 1;
+            if next_victim == member_count {
+                next_victim = SEED_MEMBER_COUNT;
+            }
         }
         for slot in restarts_by_second.remove(&second).unwrap_or_default() {
             world.restart(slot);
@@ -456,7 +481,7 @@ pub fn churn(member_count: usize, minutes: u64, seed: u64) -> Vec<Gate> {
     }
     let elapsed = world.run_until_done(Duration::from_millis(500), Duration::from_secs(300), |world| {
         world.running().all(|(_, swim)| {
-            swim.members().filter(|slot| slot.state == State::Alive).count() == world.running().count()
+            swim.members().filter(|member| member.state == State::Alive).count() == world.running().count()
         })
     });
     vec![Gate::within_seconds("all agree after churn of 5 % a minute", 300.0, elapsed)]

@@ -1,5 +1,6 @@
 //! Draws the configuration of a member, and checks its validation against the documented limits.
 
+use core::ops::RangeInclusive;
 use core::time::Duration;
 
 use rivven_cluster::rng::Stream;
@@ -8,8 +9,15 @@ use rivven_cluster::swim::{Caution, Config, IdConflictPolicy, METADATA_MAX, Timi
 use crate::components::swim::world::{address_of, id_of};
 use crate::kit::runtime::choice::pick;
 
-/// Draws a valid configuration for the first slot.
+// The documented limits of a configuration.
+const DATAGRAM_MAX_RANGE: RangeInclusive<usize> = 512..=65_000;
+const PERIOD_MIN: Duration = Duration::from_millis(10);
+/// Maximum number of members that relay an indirect probe.
+const HELPERS_MAX: usize = 64;
+
+/// Draws configurations for the member in slot 0 until one is valid. The values lie on both sides of each limit.
 pub(super) fn random_config(rng: &mut Stream) -> Config {
+    let boot_number = 1;
     let policies = [IdConflictPolicy::KeepNewest, IdConflictPolicy::KeepOldest, IdConflictPolicy::Report];
     loop {
         let caution = Caution {
@@ -27,14 +35,15 @@ pub(super) fn random_config(rng: &mut Stream) -> Config {
             id_conflict: *pick(rng, &policies),
             datagram_max: *pick(rng, &[511, 512, 1160, 65_000, 65_001]),
             members_max: *pick(rng, &[0, 4, 100, usize::MAX, usize::MAX]),
-            ..Config::new(id_of(0), "swim".parse().expect("a name"), address_of(0), 1)
+            ..Config::new(id_of(0), "swim".parse().expect("a name"), address_of(0), boot_number)
         };
         let timing = config.timing;
         let has_valid_sizes =
-            config.metadata.len() <= METADATA_MAX && (512..=65_000).contains(&config.datagram_max);
-        let has_valid_times = timing.period >= Duration::from_millis(10)
-            && (Duration::from_nanos(1)..timing.period).contains(&timing.probe_timeout);
-        let is_valid = has_valid_sizes && has_valid_times && timing.helpers <= 64;
+            config.metadata.len() <= METADATA_MAX && DATAGRAM_MAX_RANGE.contains(&config.datagram_max);
+        let has_valid_times = timing.period >= PERIOD_MIN
+            && !timing.probe_timeout.is_zero()
+            && timing.probe_timeout < timing.period;
+        let is_valid = has_valid_sizes && has_valid_times && timing.helpers <= HELPERS_MAX;
         assert_eq!(config.validate().is_ok(), is_valid, "validation of {timing:?} and the sizes");
         if is_valid {
             return config;
@@ -44,7 +53,7 @@ pub(super) fn random_config(rng: &mut Stream) -> Config {
 
 fn random_timing(rng: &mut Stream) -> Timing {
     let period = Duration::from_millis(*pick(rng, &[9, 10, 1000, 1000]));
-    // An application writes `Duration::MAX` for "never" or "forever".
+    // Draws one of the given multiples of the period, or rarely `Duration::MAX`, which stands for "never" or "forever".
     let mut random_duration = |period_counts: &[u32]| {
         if rng.chance(1, 32) { Duration::MAX } else { period * *pick(rng, period_counts) }
     };
@@ -60,7 +69,7 @@ fn random_timing(rng: &mut Stream) -> Timing {
             rng.chance(1, 3).then_some(timeout)
         },
         probe_timeout: period * *pick(rng, &[0, 1, 3, 4]) / 4,
-        helpers: *pick(rng, &[0, 1, 3, 64, 65]),
+        helpers: *pick(rng, &[0, 1, 3, HELPERS_MAX, HELPERS_MAX + 1]),
         suspicion_alpha: *pick(rng, &[0, 4, 8]),
         suspicion_beta: *pick(rng, &[0, 2, 6]),
         retransmit: *pick(rng, &[0, 4, 64]),

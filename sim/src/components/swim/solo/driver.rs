@@ -1,4 +1,6 @@
 //! Drives one member, and checks its outputs and its table.
+//!
+//! A request on a stream is a [`Question`], its response is an [`Answer`], and a [`CallId`] links the two.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -20,6 +22,9 @@ use crate::kit::runtime::choice::pick;
 /// Position of the sequence number in a datagram.
 const SEQUENCE_NUMBER_BYTES: core::ops::Range<usize> = 38..42;
 
+/// Limit for [`Driver::poll_outputs`] with which it takes all outputs.
+const ALL_OUTPUTS: usize = usize::MAX;
+
 /// A request of the member that has no response yet.
 pub(super) struct OpenRequest {
     pub(super) id: CallId,
@@ -27,6 +32,7 @@ pub(super) struct OpenRequest {
     pub(super) question: Question,
 }
 
+/// The member under test, its simulated peers, and the state of the checks.
 pub(super) struct Driver {
     /// The member under test.
     pub(super) swim: Swim,
@@ -35,9 +41,9 @@ pub(super) struct Driver {
     pub(super) now: Instant,
     /// The open requests of the member, oldest first.
     pub(super) open_requests: Vec<OpenRequest>,
-    /// A member of another cluster, which parses the datagrams and then drops them.
+    /// A member of another cluster. It parses each datagram that `swim` sends, counts malformed ones, and drops all.
     datagram_parser: Swim,
-    /// The live members according to the events.
+    /// The live members according to the events that the member has reported.
     live_members: BTreeSet<NodeId>,
 }
 
@@ -59,6 +65,7 @@ impl Driver {
             peers: Peers {
                 slot_count: *pick(&mut rng, &[2, 4, 8, 40]),
                 rng,
+                // These two are placeholders until the member sends its first ping.
                 last_ping_target: id_of(1),
                 last_ping_sequence: [0; 4],
             },
@@ -68,6 +75,7 @@ impl Driver {
         }
     }
 
+    /// Returns whether the member has left, or was fenced after an ID conflict.
     pub(super) fn has_stopped(&self) -> bool {
         matches!(self.swim.lifecycle(), Lifecycle::Gone | Lifecycle::Fenced)
     }
@@ -79,23 +87,23 @@ impl Driver {
         }
         let expects_response = matches!(input, Input::Asked { .. }) && !self.has_stopped();
         self.swim.handle(self.now, input);
-        let mut answers = self.poll_outputs(usize::MAX);
+        let mut answers = self.poll_outputs(ALL_OUTPUTS);
         let expected_count = if expects_response { 1 } else { 0 };
         assert_eq!(answers.len(), expected_count, "each request has one response");
         answers.pop()
     }
 
+    /// Delivers a datagram to the member.
     pub(super) fn receive(&mut self, from: NodeId, bytes: Vec<u8>) {
         self.handle(Input::Datagram { from, via: initial_record(from).address, bytes });
     }
 
     /// Fires the next timer, late by `delay`. Some outputs may wait until after the next step.
     pub(super) fn fire_timer(&mut self, delay: Duration) {
-        let Some(due) = self.swim.deadline() else { return };
-        self.now = self.now.max(due) + delay;
+        let Some(deadline) = self.swim.deadline() else { return };
+        self.now = self.now.max(deadline) + delay;
         self.swim.handle_timeout(self.now);
-        // Either one output is taken, or all of them.
-        let outputs_max = *pick(&mut self.peers.rng, &[1, usize::MAX]);
+        let outputs_max = *pick(&mut self.peers.rng, &[1, ALL_OUTPUTS]);
         assert_eq!(self.poll_outputs(outputs_max), [], "a response without a request");
     }
 
@@ -107,10 +115,9 @@ impl Driver {
                 None => break,
                 Some(Output::Datagram { to, bytes }) => self.check_sent_datagram(to, bytes),
                 Some(Output::Ask { call, to, question }) => {
-                    assert!(
-                        to.id != Some(self.config.id) || question == Question::Ping,
-                        "asks itself: {question:?}"
-                    );
+                    // A member addresses its own ID only with the ping that detects a second process with that ID.
+                    let is_to_own_id = to.id == Some(self.config.id);
+                    assert!(!is_to_own_id || question == Question::Ping, "asks itself: {question:?}");
                     self.open_requests.push(OpenRequest { id: call, to, question });
                 }
                 Some(Output::Answer { answer, .. }) => answers.push(answer),
@@ -125,6 +132,7 @@ impl Driver {
     fn check_sent_datagram(&mut self, to: Target, bytes: Vec<u8>) {
         let kind = Kind::of_datagram(&bytes);
         assert!(bytes.len() <= self.config.datagram_max, "a datagram has {} bytes", bytes.len());
+        // A record with port 0 has no usable address.
         assert_ne!(to.address.port(), 0, "{kind:?} is sent to an unknown address");
         if kind == Some(Kind::Ping)
             && let Some(id) = to.id
@@ -137,6 +145,7 @@ impl Driver {
         assert!(self.datagram_parser.stats().malformed.is_empty(), "the member sends a malformed datagram");
     }
 
+    /// Updates `live_members`. The member always counts itself as live.
     fn on_event(&mut self, event: Event) {
         if VERBOSE.get() {
             println!("{} -> {event:?}", self.now);
@@ -153,13 +162,16 @@ impl Driver {
 
     /// Checks that the table is within its limits, and agrees with the events.
     pub(super) fn check_table(&mut self) {
-        assert_eq!(self.poll_outputs(usize::MAX), [], "a response without a request");
+        assert_eq!(self.poll_outputs(ALL_OUTPUTS), [], "a response without a request");
         self.swim.assert_invariants();
-        assert!(self.swim.members().count() <= self.config.members_max.max(1), "the table exceeds its limit");
+        // The table holds the member itself even if its limit is 0.
+        let table_size_max = self.config.members_max.max(1);
+        assert!(self.swim.members().count() <= table_size_max, "the table exceeds its limit");
         assert_eq!(self.swim.size(), self.live_members.len(), "the events disagree with the table");
         for id in &self.live_members {
             let member = self.swim.member(*id).expect("a live member is in the table");
             assert!(member.state.is_live(), "no event has reported {member:?}");
+            // A refutation needs a higher epoch, so the last generation must never be accepted.
             assert!(member.record.epoch.generation() < u32::MAX, "{member:?} cannot refute a claim");
             assert!(self.swim.metadata(*id).len() <= METADATA_MAX, "the metadata of {id} exceeds its limit");
         }

@@ -3,6 +3,8 @@
 //! The peers use IPv4 and IPv6, and send arbitrary claims, invalid datagrams and floods. The member must drop exactly the
 //! invalid datagrams, respond once to each request, stay within its limits, and report events that agree with its
 //! table. When the peers fall silent, it must declare them dead and then forget them.
+//!
+//! A *claim* is a membership update: a member's record, and a state such as alive or dead.
 
 mod config;
 mod driver;
@@ -10,36 +12,44 @@ mod peers;
 
 use core::time::Duration;
 
+use rivven_cluster::id::NodeId;
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::swim::{
-    Answer, CallId, Card, Input, Kind, Lifecycle, METADATA_MAX, Question, Record, State, WallSeconds,
+    Answer, CallId, Card, Input, Kind, Lifecycle, METADATA_INLINE_MAX, METADATA_MAX, Question, Record, State,
+    WallSeconds,
 };
 
 use self::driver::Driver;
-use self::peers::{KINDS, WALL_START_SECONDS, WEIGHTED_STATES, initial_record};
+use self::peers::{DIGEST_BUCKETS, KINDS, WALL_START_SECONDS, WEIGHTED_STATES, initial_record};
 use super::world::id_of;
 use crate::kit::runtime::choice::{below, pick};
 
 /// Maximum number of steps of a seed.
 const STEPS_MAX: u64 = 1200;
-/// Size of the table above which a run ends early, because its steps are expensive.
+/// Number of live members above which a run ends early, because its steps are expensive.
 const LIVE_MEMBERS_MAX: usize = 2000;
 
-/// Number of datagrams at once that exceeds the rate limit for one peer.
-const FLOOD_DATAGRAMS: usize = 4001;
+/// Maximum number of datagrams that a member accepts from one peer in one protocol period.
+const DATAGRAMS_PER_PERIOD_MAX: usize = 4000;
 /// Maximum number of requests that a member opens to peers that it has just met.
 const OPEN_REQUESTS_MAX: usize = 64;
 /// Maximum number of claims that a member reads from one datagram.
 const CLAIMS_PER_DATAGRAM_MAX: usize = 128;
-/// Number of dead members that even a small table may hold.
+/// Number of tombstones (dead or departed members) that a table may hold, however few members are live.
 const TOMBSTONE_CAPACITY_MIN: usize = 4096;
+/// Number of tombstones that a large table may hold for each live member.
+const TOMBSTONES_PER_LIVE_MEMBER: usize = 4;
+/// Number of members after which a response to a digest ends. It still completes its last bucket.
+const LISTED_MEMBERS_MAX: usize = 20_000;
 
 /// Number of steps between two floods.
 const FLOOD_INTERVAL_STEPS: u64 = 128;
 /// Number of steps between two checks of the table in a run with floods, where a check is expensive.
 const CHECK_INTERVAL_STEPS: u64 = 64;
-/// Number of buckets in the digest of a table.
-const DIGEST_BUCKETS: usize = 256;
+/// Maximum number of timers until the member must have forgotten its silent peers.
+const TIMERS_UNTIL_FORGOTTEN_MAX: usize = 20_000;
+/// ID of all requests of the peers. They need no distinct IDs, because the member responds at once.
+const PEER_CALL: CallId = CallId(0);
 
 /// What is wrong with a datagram.
 #[derive(Clone, Copy, Debug)]
@@ -74,7 +84,9 @@ impl Damage {
         const DATAGRAM_BYTES_MAX: usize = 65_000;
         match self {
             Damage::Truncated => bytes.truncate(*pick(rng, &[0, 1, 2, HEADER_BYTES - 1, HEADER_BYTES + 1])),
-            Damage::LastByteMissing => _ = bytes.pop(),
+            Damage::LastByteMissing => {
+                bytes.pop();
+            }
             Damage::Oversized => bytes.resize(DATAGRAM_BYTES_MAX + 1, 0xff),
             Damage::WrongHeaderField => bytes[*pick(rng, &CHECKED_FIELD_POSITIONS)] ^= 0x80,
             Damage::OtherMajorVersion => bytes[MAJOR_VERSION_POSITION] += 1,
@@ -107,6 +119,7 @@ pub(super) fn run_seed(seed: u64) -> u64 {
 }
 
 impl Driver {
+    /// Performs one random action. The width of each range is the weight of its action.
     fn step(&mut self) {
         let id = self.peers.random_member();
         match self.peers.rng.below(64) {
@@ -115,20 +128,30 @@ impl Driver {
             20 => self.fire_timer(self.config.timing.period * 10),
             21..=28 => self.respond_to_open_request(),
             29..=34 => self.deliver_random_request(),
-            35 | 36 => _ = self.handle(Input::Met { id, address: initial_record(id).address }),
+            35 | 36 => self.meet(id),
             37 => self.change_own_record(),
+            // The wall clock is correct, or was set back by more than a day.
             38 => {
                 let seconds_behind = *pick(&mut self.peers.rng, &[0, 0, 0, 0, 100_000]);
                 self.handle(Input::WallClock(WallSeconds(WALL_START_SECONDS - seconds_behind)));
             }
-            39 if self.peers.rng.chance(1, 40) => _ = self.handle(Input::Leave),
+            // Leaving is much rarer than the other actions, because the member never returns.
+            39 if self.peers.rng.chance(1, 40) => {
+                self.handle(Input::Leave);
+            }
             _ => self.deliver_random_datagram(),
         }
+    }
+
+    /// Tells the member that it has a connection to the member with this ID.
+    fn meet(&mut self, id: NodeId) {
+        self.handle(Input::Met { id, address: initial_record(id).address });
     }
 
     /// Delivers a datagram with drawn claims, which is sometimes damaged.
     fn deliver_random_datagram(&mut self) {
         let peers = &mut self.peers;
+        // Rarely, the sender may have the ID of the member itself.
         let from = if peers.rng.chance(1, 16) { peers.random_member() } else { peers.random_peer() };
         let mut claims = Vec::new();
         for _ in 0..peers.rng.below(4) {
@@ -170,12 +193,13 @@ impl Driver {
     fn deliver_random_request(&mut self) {
         let from = self.peers.random_member();
         let question = self.peers.random_question(&self.swim);
+        // A second process with the member's ID may only ping it.
         let is_forged = from == self.config.id && question != Question::Ping;
         let joins_as_other_member = matches!(&question, Question::Join(card) if card.record.id != from);
         let must_have_no_effect = is_forged || joins_as_other_member;
         let rate_limited_before = self.swim.stats().flooding;
         let hash_before = self.swim.membership_hash();
-        let Some(answer) = self.handle(Input::Asked { call: CallId(0), from, question }) else { return };
+        let Some(answer) = self.handle(Input::Asked { call: PEER_CALL, from, question }) else { return };
         let is_rate_limited = self.swim.stats().flooding > rate_limited_before;
         assert_eq!(answer == Answer::Refused, is_forged || is_rate_limited, "{from} gets {answer:?}");
         assert!(
@@ -204,10 +228,10 @@ impl Driver {
             self.swim.relocate(self.now, address);
             address != previous_record.address
         } else {
-            // Up to 64 bytes are gossiped inline. Longer metadata is fetched.
-            let metadata_bytes = *pick(&mut self.peers.rng, &[0, 64, 65, METADATA_MAX + 1]);
-            self.handle(Input::Describe(vec![3; metadata_bytes]));
-            metadata_bytes <= METADATA_MAX
+            let lengths = [0, METADATA_INLINE_MAX, METADATA_INLINE_MAX + 1, METADATA_MAX + 1];
+            let length = *pick(&mut self.peers.rng, &lengths);
+            self.handle(Input::Describe(vec![3; length]));
+            length <= METADATA_MAX
         };
         assert_eq!(
             self.swim.record().epoch > previous_record.epoch,
@@ -216,15 +240,17 @@ impl Driver {
         );
     }
 
-    /// Sends more of one thing at once than the member has capacity for.
+    /// Exceeds one random limit of the member. The width of each range is the weight of its flood.
     fn flood(&mut self) {
         let source = initial_record(self.peers.random_peer());
         self.check_table();
         match self.peers.rng.below(40) {
             0 | 1 => self.flood_gossip(&source),
             2..=5 => self.flood_ping_requests(),
-            // These are more than `TOMBSTONE_CAPACITY_MIN`.
-            6 => self.flood_claims(State::Dead, 4400),
+            6 => {
+                let above_tombstone_capacity = 4400;
+                self.flood_claims(State::Dead, above_tombstone_capacity);
+            }
             7 => self.flood_table(),
             8..=17 => {
                 let state = *pick(&mut self.peers.rng, &WEIGHTED_STATES);
@@ -239,12 +265,13 @@ impl Driver {
     fn flood_gossip(&mut self, source: &Record) {
         let bytes = self.peers.encode_datagram(source, Kind::Gossip, &[]);
         let rate_limited_before = self.swim.stats().flooding;
-        for _ in 0..FLOOD_DATAGRAMS {
+        for _ in 0..DATAGRAMS_PER_PERIOD_MAX + 1 {
             self.receive(source.id, bytes.clone());
         }
         assert!(self.swim.stats().flooding > rate_limited_before, "a peer exceeds the rate limit");
     }
 
+    /// Asks the member to relay hundreds of indirect probes at once.
     fn flood_ping_requests(&mut self) {
         for _ in 0..400 {
             let source = initial_record(self.peers.random_peer());
@@ -257,49 +284,60 @@ impl Driver {
     fn flood_new_peers(&mut self) {
         let open_requests_before = self.open_requests.len();
         let first_unknown_slot = 1000;
-        for id in (first_unknown_slot..).take(OPEN_REQUESTS_MAX + 6).map(id_of) {
-            self.handle(Input::Met { id, address: initial_record(id).address });
+        let new_peer_count = OPEN_REQUESTS_MAX + 6;
+        for slot in first_unknown_slot..first_unknown_slot + new_peer_count {
+            self.meet(id_of(slot));
         }
         assert!(
             self.open_requests.len() <= open_requests_before + OPEN_REQUESTS_MAX,
             "too many requests are open"
         );
+        // These requests never get a response.
         self.open_requests.truncate(open_requests_before);
     }
 
-    /// Makes the same claim about many members, with more claims in each datagram than a member reads.
+    /// Claims `state` for all peers in the first `slot_count` slots, with more claims per datagram than a member reads.
     fn flood_claims(&mut self, state: State, slot_count: usize) {
         let claims: Vec<_> = (1..slot_count).map(|slot| (state, initial_record(id_of(slot)))).collect();
         let source = initial_record(self.peers.random_peer());
         for chunk in claims.chunks(CLAIMS_PER_DATAGRAM_MAX + 2) {
             let bytes = self.peers.encode_datagram(&source, Kind::Gossip, chunk);
-            let size_before = self.swim.size();
+            let live_count_before = self.swim.size();
             self.receive(source.id, bytes);
             assert!(
-                self.swim.size() <= size_before + CLAIMS_PER_DATAGRAM_MAX,
+                self.swim.size() <= live_count_before + CLAIMS_PER_DATAGRAM_MAX,
                 "too many claims of one datagram are applied"
             );
         }
-        let dead_count = self.swim.members().count() - self.swim.size();
+        let live_count = self.swim.size();
+        let dead_count = self.swim.members().count() - live_count;
         assert!(
-            dead_count <= TOMBSTONE_CAPACITY_MIN.max(4 * self.swim.size()),
+            dead_count <= TOMBSTONE_CAPACITY_MIN.max(TOMBSTONES_PER_LIVE_MEMBER * live_count),
             "the table holds {dead_count} dead members"
         );
     }
 
-    /// Pushes more records than the about 20,000 that one response may list, and then sends a digest.
+    /// Pushes more records than one response may list, and then sends a digest that differs in all buckets.
     fn flood_table(&mut self) {
         let from = self.peers.random_peer();
+        let slot_count = LISTED_MEMBERS_MAX + 1000;
+        // A card is a record with its metadata.
         let cards =
-            (1..21_000).map(|slot| Card { record: initial_record(id_of(slot)), metadata: Vec::new() });
+            (1..slot_count).map(|slot| Card { record: initial_record(id_of(slot)), metadata: Vec::new() });
         let exchange = Question::Exchange { wanted: Vec::new(), cards: cards.collect(), accused: Vec::new() };
         for question in [exchange, Question::Digest(vec![0; DIGEST_BUCKETS])] {
             if let Some(Answer::Differences { known: listed_members, .. }) =
-                self.handle(Input::Asked { call: CallId(0), from, question })
+                self.handle(Input::Asked { call: PEER_CALL, from, question })
             {
-                assert!(listed_members.len() < 20_500, "a response lists {} members", listed_members.len());
+                let last_bucket_allowance = 500;
+                assert!(
+                    listed_members.len() < LISTED_MEMBERS_MAX + last_bucket_allowance,
+                    "a response lists {} members",
+                    listed_members.len()
+                );
             }
         }
+        // A few of the member's own requests get their responses while its table is this large.
         for _ in 0..8 {
             self.respond_to_open_request();
         }
@@ -312,8 +350,9 @@ impl Driver {
         if never_forgets {
             return;
         }
+        // An earlier step may have set the wall clock back.
         self.handle(Input::WallClock(WallSeconds(WALL_START_SECONDS)));
-        for _ in 0..20_000 {
+        for _ in 0..TIMERS_UNTIL_FORGOTTEN_MAX {
             if self.has_stopped() {
                 return;
             }

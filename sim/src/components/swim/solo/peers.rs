@@ -1,4 +1,4 @@
-//! Draws the messages of a member's peers. It has its own encoder of datagrams.
+//! Draws the messages of a member's peers. It encodes datagrams itself, independently of the library.
 
 use core::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -7,14 +7,16 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::swim::{Answer, Card, Epoch, Kind, Known, METADATA_MAX, Question, Record, State, Swim};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::components::swim::world::{address_of, id_of, slot_of};
+use crate::components::swim::world::{PORT, address_of, id_of, slot_of};
 use crate::kit::runtime::choice::{below, pick};
 
 /// Wall clock at the start, in seconds.
 pub(super) const WALL_START_SECONDS: u32 = 200_000_000;
 /// The upper half of an epoch is its generation, and the lower half its incarnation.
 const GENERATION_SHIFT: u32 = 32;
-/// The kinds of datagrams, in the order of their numbers.
+/// Number of buckets in a valid digest of a table.
+pub(super) const DIGEST_BUCKETS: usize = 256;
+/// The kinds of datagrams. The index of each is its number on the wire.
 pub(super) const KINDS: [Kind; 10] = [
     Kind::Ping,
     Kind::Ack,
@@ -42,11 +44,14 @@ pub(super) struct Peers {
     pub(super) last_ping_sequence: [u8; 4],
 }
 
-/// Returns the first record of a member. Members with even IDs use IPv6, and the first few share a failure domain.
+/// Returns the record with which a member starts.
+///
+/// Members with even IDs use IPv6. Those with IDs below 8 share a failure domain, and the others have none (zone 0).
 pub(super) fn initial_record(id: NodeId) -> Record {
     let mut address = address_of(slot_of(id));
     if id.value().is_multiple_of(2) {
-        address = SocketAddr::from((Ipv6Addr::from(0xfd << 120 | u128::from(id.value())), 7946));
+        let unique_local_prefix: u128 = 0xfd << 120;
+        address = SocketAddr::from((Ipv6Addr::from(unique_local_prefix | u128::from(id.value())), PORT));
     }
     let epoch = Epoch::new(u64::from(WALL_START_SECONDS) << GENERATION_SHIFT);
     let zone = if id.value() < 8 { 1 } else { 0 };
@@ -59,25 +64,32 @@ impl Peers {
         id_of(below(&mut self.rng, self.slot_count))
     }
 
+    /// Draws any member but the one under test.
     pub(super) fn random_peer(&mut self) -> NodeId {
         id_of(1 + below(&mut self.rng, self.slot_count - 1))
     }
 
-    /// Draws a record that is mostly close to the one that the member holds.
+    /// Draws a record for `id` whose epoch is usually close to the one in the table of `swim`.
     pub(super) fn random_record(&mut self, swim: &Swim, id: NodeId) -> Record {
         let mut record = initial_record(id);
         let held_epoch = swim.member(id).map_or(record.epoch, |member| member.record.epoch);
-        let previous_epoch = held_epoch.value() - 1;
-        // The result is the previous, the same or the next incarnation, or is in the next generation.
-        let increment = *pick(&mut self.rng, &[0, 1, 1, 1, 2, 2, 1 + (1 << GENERATION_SHIFT)]);
-        record.epoch = Epoch::new(previous_epoch + increment);
+        let same = held_epoch.value();
+        let older = same - 1;
+        let newer = same + 1;
+        let next_generation = same + (1 << GENERATION_SHIFT);
+        record.epoch =
+            Epoch::new(*pick(&mut self.rng, &[older, same, same, same, newer, newer, next_generation]));
+        // Two thirds of the records deviate in one more way.
         match self.rng.below(24) {
+            // An epoch that cannot be refuted.
             0 => record.epoch = Epoch::new(u64::MAX),
-            // An implausible jump of the incarnation.
+            // A jump of the incarnation that is twice as large as a member accepts in an accusation.
             1 => record.epoch = Epoch::new(held_epoch.value() + (1 << 21)),
+            // An address that cannot be dialed.
             2 => record.address.set_port(0),
-            // A process before or after the one of the first record.
+            // An earlier or a later process than the initial one, whose boot number is 1.
             3..=7 => record.boot = *pick(&mut self.rng, &[0, 2]),
+            // The member has published metadata.
             8..=15 => record.metadata_version = 1,
             _ => {}
         }
@@ -89,10 +101,12 @@ impl Peers {
         ids.into_iter().map(|id| self.random_record(swim, id)).collect()
     }
 
+    /// Draws records with empty metadata.
     fn random_cards(&mut self, swim: &Swim) -> Vec<Card> {
         self.random_records(swim).into_iter().map(|record| Card { record, metadata: Vec::new() }).collect()
     }
 
+    /// Draws the IDs and epochs of some members.
     fn random_accusations(&mut self, swim: &Swim) -> Vec<(NodeId, Epoch)> {
         self.random_records(swim).iter().map(|record| (record.id, record.epoch)).collect()
     }
@@ -103,8 +117,12 @@ impl Peers {
             0 => Question::Join(Card { record: self.random_record(swim, id), metadata: Vec::new() }),
             1 => Question::Ping,
             2 => Question::Metadata,
-            // Only a digest with 256 buckets has the right length.
-            3 => Question::Digest(vec![0; *pick(&mut self.rng, &[0, 255, 256, 256])]),
+            3 => {
+                // Half of the digests are too short.
+                let bucket_count =
+                    *pick(&mut self.rng, &[0, DIGEST_BUCKETS - 1, DIGEST_BUCKETS, DIGEST_BUCKETS]);
+                Question::Digest(vec![0; bucket_count])
+            }
             _ => Question::Exchange {
                 wanted: vec![id],
                 cards: self.random_cards(swim),
@@ -114,21 +132,27 @@ impl Peers {
     }
 
     pub(super) fn random_answer(&mut self, swim: &Swim, question: &Question) -> Answer {
+        if self.rng.chance(1, 8) {
+            return Answer::Refused;
+        }
         match question {
-            _ if self.rng.chance(1, 8) => Answer::Refused,
             Question::Join(_) => {
-                let own_record = self.random_record(swim, swim.id());
+                // The responder claims to know an earlier process of the joining member.
+                let earlier_record = self.random_record(swim, swim.id());
                 Answer::Welcome {
                     cards: self.random_cards(swim),
-                    known: Some((own_record.epoch, own_record.boot)),
+                    known: Some((earlier_record.epoch, earlier_record.boot)),
                 }
             }
             Question::Ping => Answer::Pong,
             Question::Metadata => {
-                Answer::Metadata { version: 2, bytes: vec![2; *pick(&mut self.rng, &[1, METADATA_MAX + 1])] }
+                let length = *pick(&mut self.rng, &[1, METADATA_MAX + 1]);
+                // The version is newer than that of any record.
+                Answer::Metadata { version: 2, bytes: vec![2; length] }
             }
             Question::Digest(_) => {
                 let state = *pick(&mut self.rng, &WEIGHTED_STATES);
+                // `word` is the hash of the member's record, or 0 if the responder has no record.
                 let no_record_hash = 0;
                 let listed_members = self.random_accusations(swim).into_iter().map(|(id, epoch)| Known {
                     id,
@@ -136,7 +160,8 @@ impl Peers {
                     state,
                     word: no_record_hash,
                 });
-                Answer::Differences { buckets: (0..=255).collect(), known: listed_members.collect() }
+                let all_buckets = (0..=u8::MAX).collect();
+                Answer::Differences { buckets: all_buckets, known: listed_members.collect() }
             }
             Question::Exchange { .. } => {
                 Answer::Exchanged { cards: self.random_cards(swim), accused: self.random_accusations(swim) }
@@ -144,17 +169,18 @@ impl Peers {
         }
     }
 
-    /// Encodes a valid datagram with these claims. It refers to the member's last ping.
+    /// Encodes a valid datagram with these claims. It has the sequence number and the target of the member's last ping.
     pub(super) fn encode_datagram(
         &mut self,
         source: &Record,
         kind: Kind,
         claims: &[(State, Record)],
     ) -> Vec<u8> {
+        // The magic "Rv", and version 1.0.
         let magic_and_version = b"Rv\x01\0";
         let cluster_hash = &xxh3_64(b"swim").to_le_bytes()[..4];
         let kind_number = KINDS.iter().position(|listed| *listed == kind).expect("all kinds are listed");
-        // No flag, "settled" or "overwhelmed".
+        // Either no flag, or 1 (the sender's gossip queue is empty), or 2 (that queue has a lasting backlog).
         let flags = *pick(&mut self.rng, &[0, 1, 2]);
         let any_destination = [0; 8];
         let membership_hash = [0; 8];
@@ -185,6 +211,7 @@ impl Peers {
 fn encode_claim(source: &Record, state: State, record: &Record) -> Vec<u8> {
     let mut payload = record.id.value().to_le_bytes().to_vec();
     let generation_delta = record.epoch.generation().wrapping_sub(source.epoch.generation()).cast_signed();
+    // Zigzag encoding maps small signed numbers to small unsigned ones, as in Protocol Buffers.
     let zigzag_delta = ((generation_delta << 1) ^ (generation_delta >> 31)).cast_unsigned();
     push_varint(&mut payload, zigzag_delta);
     push_varint(&mut payload, record.epoch.incarnation());
@@ -217,9 +244,11 @@ fn encode_claim(source: &Record, state: State, record: &Record) -> Vec<u8> {
     bytes
 }
 
+/// Appends a value in LEB128: seven bits per byte, lowest first.
 fn push_varint(bytes: &mut Vec<u8>, mut value: u32) {
-    while value >= 0x80 {
-        bytes.push(value.to_le_bytes()[0] | 0x80);
+    const CONTINUATION_BIT: u8 = 0x80;
+    while value >= u32::from(CONTINUATION_BIT) {
+        bytes.push(value.to_le_bytes()[0] | CONTINUATION_BIT);
         value >>= 7;
     }
     bytes.push(value.to_le_bytes()[0]);

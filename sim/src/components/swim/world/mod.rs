@@ -4,6 +4,9 @@
 //! from the seed. A datagram takes a random time within the range of the latency, and may be lost. Requests and
 //! answers on streams take twice as long, and are lost only if there is no path. A paused member handles nothing, and
 //! the messages for it wait in its socket, up to a limit.
+//!
+//! Each member runs on a host, which outlives its processes. The index of the host is the member's *slot*. The *seed
+//! members* are the addresses that a member contacts to join; they have nothing to do with the seed of the run.
 
 mod check;
 mod operators;
@@ -22,12 +25,12 @@ use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim::{
-    CallId, Config, Event, Input, Kind, Output, Start, State, Swim, Target, WallSeconds,
+    CallId, Config, Epoch, Event, Input, Kind, Output, Question, Start, State, Swim, Target, WallSeconds,
 };
 use rivven_cluster::time::Instant;
 
 pub use self::setting::Setting;
-use self::timers::Timers;
+use self::timers::{Timer, Timers};
 use crate::kit::runtime::choice::below;
 use crate::kit::runtime::event_queue::Queue;
 
@@ -36,21 +39,25 @@ thread_local! {
     pub(super) static VERBOSE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Number of members whose addresses are the default seeds. They have the first slots.
+/// Number of seed members, unless the setting names its own. They have the first slots.
 pub(super) const SEED_MEMBER_COUNT: usize = 3;
 /// Maximum number of events that wait in the socket of a paused member. Further ones are lost.
 const WAITING_EVENTS_MAX: usize = 4096;
 /// Wall clock at the start of the simulation, in seconds.
 const WALL_START_SECONDS: u32 = 200_000_000;
+/// UDP port of all members.
+pub(super) const PORT: u16 = 7946;
 
 /// Time after which a resumed member continues with the events that are still waiting.
 const RESUME_INTERVAL: Duration = Duration::from_millis(20);
+/// Value of `events_per_resume_max` with which a resumed member handles all waiting events at once.
+const UNTHROTTLED: usize = usize::MAX;
 /// Side of all members while there is no partition.
-const MAIN_SIDE: u8 = 0;
+pub(super) const MAIN_SIDE: u8 = 0;
 /// Side of the members that [`World::split`] cuts off.
-const SPLIT_SIDE: u8 = 1;
+pub(super) const SPLIT_SIDE: u8 = 1;
 
-/// An event at a member.
+/// Something that happens to a member, as opposed to an [`Event`], which a member reports to its application.
 enum MemberEvent {
     Input(Box<Input>),
     Datagram {
@@ -60,26 +67,24 @@ enum MemberEvent {
         bytes: Vec<u8>,
     },
     /// A request arrives on a stream.
-    Asked {
-        /// Slot of the requesting member.
-        requester: usize,
-        /// ID that the requester has given to the request.
-        call: CallId,
-        input: Box<Input>,
+    Request {
+        origin: RequestOrigin,
+        from: NodeId,
+        question: Box<Question>,
     },
     /// A pause ends, or the member continues with the events that have waited.
     Resume,
 }
 
-/// Slot of a member, which remains when the member crashes.
+/// The host of a member, which remains when the member crashes.
 struct Host {
     /// The running process; `None` after a crash.
     swim: Option<Box<Swim>>,
-    /// ID of the member. It belongs to this slot, unless the host is a clone of another member's host.
+    /// ID of the member: [`id_of`] its slot, unless the host is a clone of another host.
     id: NodeId,
     /// Address at which the member is reached.
     address: SocketAddr,
-    /// Number of processes that have started in this slot.
+    /// Boot number of the latest process, counted from 1.
     boot_number: u32,
     /// Seconds by which the wall clock of the member is behind when it starts.
     clock_lag_seconds: u32,
@@ -87,24 +92,42 @@ struct Host {
     metadata: Vec<u8>,
     /// Addresses that its name server returns for each name.
     dns_records: SortedMap<PeerName, Vec<SocketAddr>>,
-    /// Highest epoch of its earlier processes.
-    highest_earlier_epoch: u64,
+    /// Highest epoch of its crashed processes. Before the first crash, it is the lowest possible epoch.
+    highest_earlier_epoch: Epoch,
     /// End of the pause; `None` if the member was never paused, or has resumed.
     paused_until: Option<Instant>,
     /// Events that have arrived during a pause.
     waiting_events: VecDeque<MemberEvent>,
-    /// Number of waiting events that it handles at once after a pause.
+    /// Maximum number of waiting events that the member handles at once after a pause.
     events_per_resume_max: usize,
-    /// Requests of other members that it has not answered yet, by their local IDs.
-    incoming_calls: SortedMap<CallId, RemoteCall>,
+    /// Requests of other members that this one has not answered yet, by their local IDs.
+    unanswered_requests: SortedMap<CallId, RequestOrigin>,
     /// Local ID of the next incoming request.
     next_call_id: u64,
 }
 
-/// The slot of a requester, and the ID that it has given to its request.
-struct RemoteCall {
+/// Where the answer to a request goes.
+struct RequestOrigin {
+    /// Slot of the requesting member.
     requester: usize,
+    /// ID that the requester has given to the request.
     call: CallId,
+}
+
+/// A one-way network path between two slots.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+struct Path {
+    from: usize,
+    to: usize,
+}
+
+/// What a membership table says about one member.
+///
+/// A greater claim supersedes a lesser one: it has a later epoch, or a stronger state in the same epoch (SWIM §4.2).
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) struct Claim {
+    pub(super) epoch: Epoch,
+    pub(super) state: State,
 }
 
 /// Event that a member reported to its application.
@@ -112,7 +135,7 @@ struct RemoteCall {
 pub struct ReportedEvent {
     /// Time of the event.
     pub at: Instant,
-    /// Slot of the member.
+    /// Slot of the member that reported the event.
     pub member: usize,
     /// The event.
     pub event: Event,
@@ -123,7 +146,7 @@ pub struct World {
     setting: Setting,
     now: Instant,
     hosts: Vec<Host>,
-    /// Slot that is reached at the original address of each slot: the same one, unless two members swapped addresses.
+    /// Element `i` is the slot that now has the address `address_of(i)`. That is `i`, unless members swapped addresses.
     address_owners: Vec<usize>,
     /// Slots of the cloned hosts.
     clone_slots: Vec<usize>,
@@ -136,9 +159,9 @@ pub struct World {
     seed: Seed,
     /// Side of each member in a partition. Only members on the same side reach each other.
     sides: Vec<u8>,
-    /// Paths that lose everything, each as the slots of the sender and the recipient.
-    cut_paths: BTreeSet<(usize, usize)>,
-    /// Datagrams per million that a member loses on receipt, in addition to the loss of the network.
+    /// Paths that lose everything.
+    cut_paths: BTreeSet<Path>,
+    /// Datagrams per million that a member loses on receipt, in addition to the loss of the network, by its slot.
     pub ingress_loss_ppm: BTreeMap<usize, u64>,
     /// Datagrams per million in which the sender corrupts one bit.
     pub corruption_ppm: u64,
@@ -148,12 +171,12 @@ pub struct World {
     /// Selects the reported events to keep; none by default. After a partition, ten thousand members report fifty
     /// million events.
     pub event_filter: fn(&Event) -> bool,
-    /// Time of the first ping to a crashed member from each other member, by the slots `(crashed, sender)`.
-    pub pings_to_crashed: BTreeMap<(usize, usize), Instant>,
+    /// Time at which a member was first pinged while it was down, by its slot.
+    pub first_ping_while_down: BTreeMap<usize, Instant>,
     /// Whether all invariants and transitions are checked after each step.
     pub is_checked: bool,
-    /// The epoch and the state that each observer last held about each member, by `(observer's slot, member's ID)`.
-    last_claims: SortedMap<(usize, NodeId), (u64, State)>,
+    /// What each table said at its last check, by the slot of the table's owner and the ID of the listed member.
+    last_claims: SortedMap<(usize, NodeId), Claim>,
     /// Number of queued events and timers that have been handled.
     pub events: u64,
     /// Number of datagrams sent.
@@ -180,19 +203,19 @@ pub fn slot_of(id: NodeId) -> usize {
     to_usize(id.value() - 1)
 }
 
-/// Returns the original address of a slot. The member may have swapped it with another one.
+/// Returns the original address of a slot: 10.0.0.0 plus the slot. The member may have swapped it with another one.
 #[must_use]
 pub fn address_of(slot: usize) -> SocketAddr {
-    let [_, b, c, d] = u32::try_from(slot).expect("a slot").to_be_bytes();
-    SocketAddr::from((Ipv4Addr::new(10, b, c, d), 7946))
+    let [_, high, middle, low] = u32::try_from(slot).expect("a slot").to_be_bytes();
+    SocketAddr::from((Ipv4Addr::new(10, high, middle, low), PORT))
 }
 
 /// Returns the slot whose original address this is. It inverts [`address_of`].
 fn original_slot_at(address: SocketAddr) -> Option<usize> {
     match address {
         SocketAddr::V4(v4) => {
-            let [_, b, c, d] = v4.ip().octets();
-            usize::try_from(u32::from_be_bytes([0, b, c, d])).ok()
+            let [_, high, middle, low] = v4.ip().octets();
+            usize::try_from(u32::from_be_bytes([0, high, middle, low])).ok()
         }
         SocketAddr::V6(_) => None,
     }
@@ -223,7 +246,7 @@ impl World {
             has_corrupted_datagram: false,
             reported_events: Vec::new(),
             event_filter: |_| false,
-            pings_to_crashed: BTreeMap::new(),
+            first_ping_while_down: BTreeMap::new(),
             is_checked: false,
             last_claims: SortedMap::new(),
             events: 0,
@@ -251,11 +274,11 @@ impl World {
             clock_lag_seconds: 0,
             metadata: Vec::new(),
             dns_records: SortedMap::new(),
-            highest_earlier_epoch: 0,
+            highest_earlier_epoch: Epoch::default(),
             paused_until: None,
             waiting_events: VecDeque::new(),
-            events_per_resume_max: usize::MAX,
-            incoming_calls: SortedMap::new(),
+            events_per_resume_max: UNTHROTTLED,
+            unanswered_requests: SortedMap::new(),
             next_call_id: 0,
         });
         self.address_owners.push(slot);
@@ -265,8 +288,7 @@ impl World {
 
     /// Puts all other members into the table of each member, without any message.
     fn introduce_all(&mut self) {
-        let records: Vec<_> =
-            self.hosts.iter().filter_map(|host| host.swim.as_ref().map(|swim| *swim.record())).collect();
+        let records: Vec<_> = self.running().map(|(_, swim)| *swim.record()).collect();
         for slot in 0..self.hosts.len() {
             if let Some(swim) = &mut self.hosts[slot].swim {
                 for record in records.iter().filter(|record| record.id != id_of(slot)) {
@@ -281,12 +303,10 @@ impl World {
     fn start(&mut self, slot: usize) {
         let host = &mut self.hosts[slot];
         host.boot_number += 1;
-        // The very first process needs no seeds, and neither do members that know each other from the start.
-        let needs_no_seeds = if self.setting.is_warm {
-            self.now == Instant::ORIGIN
-        } else {
-            slot == 0 && host.boot_number == 1
-        };
+        // The very first process needs no seed members, and neither do members that know each other from the start.
+        let is_first_process = slot == 0 && host.boot_number == 1;
+        let needs_no_seeds =
+            if self.setting.is_warm { self.now == Instant::ORIGIN } else { is_first_process };
         let cluster = "swim".parse().expect("a name");
         let mut config = Config::new(host.id, cluster, host.address, host.boot_number);
         config.timing = self.setting.timing;
@@ -301,11 +321,11 @@ impl World {
             (0..SEED_MEMBER_COUNT.min(self.setting.members)).map(peer_name_of).collect()
         };
         let elapsed_seconds = u32::try_from(self.now.as_nanos() / 1_000_000_000).expect("a short run");
-        let process_number = to_u64(slot) << 16 | u64::from(host.boot_number);
+        let unique_process_number = (to_u64(slot) << 16) | u64::from(host.boot_number);
         let start = Start {
             wall: WallSeconds(WALL_START_SECONDS + elapsed_seconds - host.clock_lag_seconds),
             remembered: None,
-            seed: self.seed.child("member", process_number),
+            seed: self.seed.child("member", unique_process_number),
         };
         let swim = Swim::start(config, start, self.now).expect("a sound configuration");
         host.swim = Some(Box::new(swim));
@@ -322,7 +342,7 @@ impl World {
         self.has_corrupted_datagram
     }
 
-    /// Returns the number of slots, including empty ones.
+    /// Returns the number of slots, including those of crashed members.
     #[must_use]
     pub fn slot_count(&self) -> usize {
         self.hosts.len()
@@ -345,7 +365,7 @@ impl World {
         self.hosts.get(slot)?.swim.as_deref()
     }
 
-    /// Returns the kept reports that a member in one of these slots is dead.
+    /// Returns those of `reported_events` that declare a member in one of these slots dead.
     pub fn deaths(&self, slots: impl RangeBounds<usize>) -> impl Iterator<Item = &ReportedEvent> {
         self.reported_events
             .iter()
@@ -358,7 +378,7 @@ impl World {
         self.trace
     }
 
-    /// Starts a new member that knows only the seeds, and returns its slot.
+    /// Starts a new member that knows only the seed members, and returns its slot.
     pub fn join(&mut self) -> usize {
         let slot = self.add_slot();
         self.start(slot);
@@ -367,13 +387,15 @@ impl World {
 
     /// Crashes a member.
     pub fn crash(&mut self, slot: usize) {
-        let incoming_calls = core::mem::take(&mut self.hosts[slot].incoming_calls);
-        for RemoteCall { requester, call } in incoming_calls.into_values() {
-            self.fail_request(requester, call);
+        let unanswered_requests = core::mem::take(&mut self.hosts[slot].unanswered_requests);
+        for origin in unanswered_requests.into_values() {
+            self.fail_request(origin.requester, origin.call);
         }
-        let last_epoch = self.hosts[slot].swim.take().map_or(0, |swim| swim.record().epoch.value());
-        self.hosts[slot].highest_earlier_epoch = self.hosts[slot].highest_earlier_epoch.max(last_epoch);
-        self.hosts[slot].waiting_events.clear();
+        let host = &mut self.hosts[slot];
+        if let Some(swim) = host.swim.take() {
+            host.highest_earlier_epoch = host.highest_earlier_epoch.max(swim.record().epoch);
+        }
+        host.waiting_events.clear();
         self.timers.clear(slot);
     }
 
@@ -389,7 +411,7 @@ impl World {
 
     /// Pauses a member for a while.
     pub fn pause(&mut self, slot: usize, duration: Duration) {
-        self.pause_and_throttle(slot, duration, usize::MAX);
+        self.pause_and_throttle(slot, duration, UNTHROTTLED);
     }
 
     /// Pauses a member for a while. After the pause it handles its timers and the given number of waiting events. It
@@ -406,9 +428,9 @@ impl World {
         self.sides[slot] = side;
     }
 
-    /// Puts the first `count` members on the other side of a partition.
-    pub fn split(&mut self, count: usize) {
-        self.sides[..count].fill(SPLIT_SIDE);
+    /// Partitions the network between the first `member_count` members and the rest.
+    pub fn split(&mut self, member_count: usize) {
+        self.sides[..member_count].fill(SPLIT_SIDE);
     }
 
     /// Puts all members on the same side again.
@@ -418,7 +440,7 @@ impl World {
 
     /// Cuts the path from one member to another, in this direction only.
     pub fn cut(&mut self, from: usize, to: usize) {
-        self.cut_paths.insert((from, to));
+        self.cut_paths.insert(Path { from, to });
     }
 
     /// Sets the number of datagrams per million that are lost.
@@ -426,12 +448,12 @@ impl World {
         self.setting.loss_ppm = loss_ppm;
     }
 
-    /// Runs until `end`.
+    /// Handles the timers and the queued events up to and including the time `end`.
     pub fn run_until(&mut self, end: Instant) {
         loop {
             let next_event_ns = self.queue.next_at();
             // A timer fires before an event with the same time.
-            if let Some((due_ns, slot)) = self.timers.earliest()
+            if let Some(Timer { due_ns, slot }) = self.timers.earliest()
                 && next_event_ns.is_none_or(|event_ns| due_ns <= event_ns)
             {
                 if due_ns > end.as_nanos() {
@@ -463,8 +485,8 @@ impl World {
         self.run_until(self.now + duration);
     }
 
-    /// Runs until `is_done`, which is called after each `check_interval`, returns true. Returns how long that took, or `None`
-    /// after `timeout`.
+    /// Runs until `is_done` returns true, and calls it after each `check_interval`. Returns how long that took, or
+    /// `None` after `timeout`.
     pub fn run_until_done(
         &mut self,
         check_interval: Duration,
@@ -491,19 +513,22 @@ impl World {
     fn fire_timer(&mut self, slot: usize) {
         let host = &mut self.hosts[slot];
         if host.paused_until.is_some_and(|until| self.now < until) {
-            return self.timers.clear(slot);
+            self.timers.clear(slot);
+            return;
         }
-        if host.paused_until.is_some() {
+        let has_pause_just_ended = host.paused_until.is_some();
+        if has_pause_just_ended {
             self.resume(slot);
         }
         if let Some(swim) = &mut self.hosts[slot].swim {
             swim.handle_timeout(self.now);
+            // A deadline that is still due would fire forever.
             assert!(swim.deadline().is_none_or(|at| at > self.now), "member {slot} spins");
         }
         self.finish_step(slot);
     }
 
-    /// Handles an event, or queues it if the member is paused or earlier events are still waiting.
+    /// Delivers an event, or lets it wait if the member is paused or earlier events are still waiting.
     fn dispatch(&mut self, slot: usize, member_event: MemberEvent) {
         let host = &mut self.hosts[slot];
         if let Some(until) = host.paused_until {
@@ -515,6 +540,7 @@ impl World {
             }
             self.resume(slot);
         } else if matches!(member_event, MemberEvent::Resume) {
+            // A throttled member continues with its next waiting events.
             self.resume(slot);
         } else if !host.waiting_events.is_empty() {
             host.waiting_events.push_back(member_event);
@@ -527,10 +553,8 @@ impl World {
     /// Ends the pause of a member, which then handles its timers and up to `events_per_resume_max` waiting events.
     fn resume(&mut self, slot: usize) {
         self.hosts[slot].paused_until = None;
-        // After a pause, a process may handle its timers first or the waiting events.
-        if self.network_rng.chance(1, 2)
-            && let Some(swim) = &mut self.hosts[slot].swim
-        {
+        let handles_timers_first = self.network_rng.chance(1, 2);
+        if handles_timers_first && let Some(swim) = &mut self.hosts[slot].swim {
             swim.handle_timeout(self.now);
             self.finish_step(slot);
         }
@@ -546,12 +570,13 @@ impl World {
         }
     }
 
+    /// Passes an event to the member. If the member is down, a request fails, and any other event is lost.
     fn deliver(&mut self, slot: usize, member_event: MemberEvent) {
         let now = self.now;
         let host = &mut self.hosts[slot];
         let Some(swim) = &mut host.swim else {
-            if let MemberEvent::Asked { requester, call, .. } = member_event {
-                self.fail_request(requester, call);
+            if let MemberEvent::Request { origin, .. } = member_event {
+                self.fail_request(origin.requester, origin.call);
             }
             return;
         };
@@ -560,15 +585,12 @@ impl World {
             MemberEvent::Datagram { from, via, bytes } => {
                 swim.handle(now, Input::Datagram { from, via, bytes });
             }
-            MemberEvent::Asked { requester, call, mut input } => {
+            MemberEvent::Request { origin, from, question } => {
                 // The member gets an ID of its own for the request, because the IDs of different requesters collide.
                 let local_call = CallId(host.next_call_id);
                 host.next_call_id += 1;
-                host.incoming_calls.insert(local_call, RemoteCall { requester, call });
-                if let Input::Asked { call, .. } = &mut *input {
-                    *call = local_call;
-                }
-                swim.handle(now, *input);
+                host.unanswered_requests.insert(local_call, origin);
+                swim.handle(now, Input::Asked { call: local_call, from, question: *question });
             }
             MemberEvent::Resume => {}
         }
@@ -580,10 +602,10 @@ impl World {
             self.handle_output(slot, output);
         }
         let Some(swim) = &self.hosts[slot].swim else { return };
-        let deadline = swim.deadline().map(|at| at.max(self.now).as_nanos());
-        if deadline != self.timers.due_ns_of(slot) {
-            match deadline {
-                Some(at) => self.timers.set(slot, at),
+        let deadline_ns = swim.deadline().map(|at| at.max(self.now).as_nanos());
+        if deadline_ns != self.timers.due_ns_of(slot) {
+            match deadline_ns {
+                Some(due_ns) => self.timers.set(slot, due_ns),
                 None => self.timers.clear(slot),
             }
         }
@@ -597,26 +619,28 @@ impl World {
             Output::Datagram { to, bytes } => self.send_datagram(slot, to, bytes),
             Output::Ask { call, to, question } => {
                 let from = self.hosts[slot].id;
-                let input = Box::new(Input::Asked { call, from, question });
                 match self.reachable_slot(slot, to) {
                     Some(recipient) if self.hosts[recipient].id == from => {
                         self.answer_request_to_own_id(slot, call, to)
                     }
                     Some(recipient) => {
-                        let at = self.now + self.random_latency() * 2;
-                        self.schedule(at, recipient, MemberEvent::Asked { requester: slot, call, input });
+                        let at = self.now + self.random_stream_latency();
+                        let origin = RequestOrigin { requester: slot, call };
+                        self.schedule(
+                            at,
+                            recipient,
+                            MemberEvent::Request { origin, from, question: Box::new(question) },
+                        );
                     }
                     None => self.fail_request(slot, call),
                 }
             }
-            Output::Answer { call, answer } => {
-                let Some(RemoteCall { requester, call }) = self.hosts[slot].incoming_calls.remove(&call)
-                else {
-                    return;
-                };
+            Output::Answer { call: local_call, answer } => {
+                let Some(origin) = self.hosts[slot].unanswered_requests.remove(&local_call) else { return };
+                let RequestOrigin { requester, call } = origin;
                 let input = Input::Answered { call, from: self.hosts[slot].id, answer };
                 if self.sides[slot] == self.sides[requester] {
-                    let at = self.now + self.random_latency() * 2;
+                    let at = self.now + self.random_stream_latency();
                     self.schedule(at, requester, MemberEvent::Input(Box::new(input)));
                 } else {
                     self.fail_request(requester, call);
@@ -634,8 +658,8 @@ impl World {
                 self.schedule(at, slot, MemberEvent::Input(input));
             }
             Output::Event(event) => {
-                // The low byte marks a reported event in the trace.
-                self.mix_into_trace(to_u64(slot) << 8 ^ 0xee);
+                const REPORTED_EVENT_TAG: u64 = 0xee;
+                self.mix_into_trace((to_u64(slot) << 8) ^ REPORTED_EVENT_TAG);
                 if VERBOSE.get() {
                     println!("{:>14} node {}: {event:?}", self.now.as_nanos(), id_of(slot));
                 }
@@ -654,15 +678,16 @@ impl World {
 
     /// Returns the slot that is reached at an address, if there is a path.
     fn reachable_slot(&self, from: usize, to: Target) -> Option<usize> {
-        let recipient = *self.address_owners.get(original_slot_at(to.address)?)?;
-        let is_reachable =
-            self.sides[from] == self.sides[recipient] && !self.cut_paths.contains(&(from, recipient));
+        let original_slot = original_slot_at(to.address)?;
+        let recipient = *self.address_owners.get(original_slot)?;
+        let is_reachable = self.sides[from] == self.sides[recipient]
+            && !self.cut_paths.contains(&Path { from, to: recipient });
         is_reachable.then_some(recipient)
     }
 
     fn send_datagram(&mut self, slot: usize, to: Target, mut bytes: Vec<u8>) {
         self.datagrams += 1;
-        self.mix_into_trace(self.now.as_nanos() ^ to_u64(slot) << 40 ^ to_u64(bytes.len()));
+        self.mix_into_trace(self.now.as_nanos() ^ (to_u64(slot) << 40) ^ to_u64(bytes.len()));
         let recipient = self.reachable_slot(slot, to);
         let is_lost = self.setting.loss_ppm > 0 && self.network_rng.chance(self.setting.loss_ppm, 1_000_000);
         let latency = self.random_latency();
@@ -681,12 +706,12 @@ impl World {
         }
         if self.hosts[recipient].swim.is_none() {
             if Kind::of_datagram(&bytes) == Some(Kind::Ping) {
-                self.pings_to_crashed.entry((recipient, slot)).or_insert(self.now);
+                self.first_ping_while_down.entry(recipient).or_insert(self.now);
             }
             return;
         }
         if self.corruption_ppm > 0 && self.network_rng.chance(self.corruption_ppm, 1_000_000) {
-            // A malicious member can corrupt only its own messages, because of its certificate.
+            // One bit flips. `from` stays correct, because the transport takes it from the sender's certificate.
             let position = below(&mut self.network_rng, bytes.len());
             if let Some(byte) = bytes.get_mut(position) {
                 *byte ^= 1 << self.network_rng.below(8);
@@ -699,11 +724,17 @@ impl World {
 
     /// Draws the latency of one datagram.
     fn random_latency(&mut self) -> Duration {
-        let (low, high) = self.setting.latency;
+        let latency = &self.setting.latency;
         let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).expect("a short time");
-        Duration::from_nanos(self.network_rng.between(nanos(low), nanos(high)))
+        Duration::from_nanos(self.network_rng.between(nanos(latency.start), nanos(latency.end)))
     }
 
+    /// Draws the latency of a request or an answer on a stream.
+    fn random_stream_latency(&mut self) -> Duration {
+        self.random_latency() * 2
+    }
+
+    /// Adds a value to the trace with Fibonacci hashing.
     fn mix_into_trace(&mut self, value: u64) {
         self.trace = (self.trace ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
     }

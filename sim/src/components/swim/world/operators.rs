@@ -12,13 +12,12 @@ impl World {
     pub fn swap(&mut self, first_slot: usize, second_slot: usize) {
         self.crash(first_slot);
         self.crash(second_slot);
-        let address_of_one = self.hosts[first_slot].address;
-        let address_of_other = self.hosts[second_slot].address;
-        self.hosts[second_slot].address = address_of_one;
-        self.hosts[first_slot].address = address_of_other;
+        let first_address = self.hosts[first_slot].address;
+        self.hosts[first_slot].address = self.hosts[second_slot].address;
+        self.hosts[second_slot].address = first_address;
         for slot in [first_slot, second_slot] {
-            let position = original_slot_at(self.hosts[slot].address).expect("one of ours");
-            self.address_owners[position] = slot;
+            let original_owner = original_slot_at(self.hosts[slot].address).expect("one of ours");
+            self.address_owners[original_owner] = slot;
             self.restart(slot);
         }
     }
@@ -41,8 +40,8 @@ impl World {
         self.hosts[slot].dns_records.insert(name.clone(), addresses);
     }
 
-    /// Starts a copy of the host of a stopped member at its own address, and returns its slot. When the original
-    /// member restarts, both have the same ID and the same boot number.
+    /// Clones the host of a stopped member, starts the clone at a new address, and returns the clone's slot. When the
+    /// original member restarts, both have the same ID and the same boot number.
     pub fn start_clone(&mut self, slot: usize) -> usize {
         let clone_slot = self.add_slot();
         self.hosts[clone_slot].id = self.hosts[slot].id;
@@ -52,14 +51,16 @@ impl World {
         clone_slot
     }
 
-    /// Handles a request that reached a process with the member's own ID. It is answered only if the member addressed
-    /// its own ID, to search for a second process.
+    /// Handles a request whose recipient has the same ID as the requester in `slot`, such as its clone.
+    ///
+    /// A member pings its own ID on purpose to detect a clone, and gets a pong. Any other such request fails.
     pub(super) fn answer_request_to_own_id(&mut self, slot: usize, call: CallId, to: Target) {
         let own_id = self.hosts[slot].id;
         if to.id != Some(own_id) {
-            return self.fail_request(slot, call);
+            self.fail_request(slot, call);
+            return;
         }
-        let at = self.now + self.random_latency() * 2;
+        let at = self.now + self.random_stream_latency();
         let input = Box::new(Input::Answered { call, from: own_id, answer: Answer::Pong });
         self.schedule(at, slot, MemberEvent::Input(input));
     }

@@ -1,5 +1,6 @@
 //! Parameters of the members and of the network.
 
+use core::ops::Range;
 use core::time::Duration;
 
 use rivven_cluster::id::PeerName;
@@ -14,17 +15,17 @@ pub struct Setting {
     pub seed: u64,
     /// Timeouts and intervals of the members.
     pub timing: Timing,
-    /// Safeguards of the members.
+    /// The safeguards against false deaths that the members use, such as those of Lifeguard.
     pub caution: Caution,
-    /// Range of the latency of a datagram: its minimum, and its exclusive upper bound.
-    pub latency: (Duration, Duration),
+    /// Range from which the latency of each datagram is drawn.
+    pub latency: Range<Duration>,
     /// Datagrams per million that are lost.
     pub loss_ppm: u64,
-    /// Whether all members know each other from the start, instead of only the first three as seeds.
+    /// Whether all members know each other from the start, instead of joining through the seed members.
     pub is_warm: bool,
-    /// Seeds of all members. If there are none, the addresses of the first three members are used.
+    /// Names of the seed members, which a member contacts to join. If it is empty, they are the first three members.
     pub seeds: Vec<PeerName>,
-    /// Number of failure domains. Members are assigned to them in turn.
+    /// Number of failure domains. Members are assigned to them round-robin.
     pub zones: usize,
     /// Maximum size of a datagram in bytes. Longer ones are lost on every path, as behind a tunnel with a smaller
     /// MTU.
@@ -32,7 +33,7 @@ pub struct Setting {
 }
 
 impl Setting {
-    /// Returns members that know each other, on a network without loss.
+    /// Returns the setting for members that know each other, on a network without loss or an MTU.
     #[must_use]
     pub fn new(members: usize, seed: u64) -> Setting {
         Setting {
@@ -40,7 +41,7 @@ impl Setting {
             seed,
             timing: Timing::LAN,
             caution: Caution::ALL,
-            latency: (Duration::from_micros(200), Duration::from_millis(2)),
+            latency: Duration::from_micros(200)..Duration::from_millis(2),
             loss_ppm: 0,
             is_warm: true,
             seeds: Vec::new(),

@@ -1,9 +1,9 @@
 //! One timer for each member, ordered by time.
 //!
-//! A member resets its timer in most of its steps. In a common queue, each reset would leave an outdated event
-//! behind, about one for each event that matters. Here the timer moves instead. The heap has four children per node,
-//! so that the compared timers are adjacent in memory. The order of two timers with the same time follows from the
-//! order of the earlier calls.
+//! A member resets its timer in most of its steps. In the world's event queue, each reset would leave an outdated
+//! event behind. So the timers are in an indexed min-heap instead, where a reset moves the timer. The heap has four
+//! children per node, so that the compared timers are adjacent in memory. The order of two timers with the same time
+//! is arbitrary, but deterministic.
 
 /// Position of a member that has no timer.
 const NO_POSITION: usize = usize::MAX;
@@ -11,9 +11,10 @@ const NO_POSITION: usize = usize::MAX;
 const ARITY: usize = 4;
 
 #[derive(Clone, Copy)]
-struct Timer {
-    due_ns: u64,
-    slot: usize,
+pub(super) struct Timer {
+    pub(super) due_ns: u64,
+    /// Slot of the member that has set the timer.
+    pub(super) slot: usize,
 }
 
 /// The timers, ordered by their time in nanoseconds.
@@ -25,9 +26,9 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    /// Returns the time and the member of the next timer. The timer remains until it is reset or cleared.
-    pub(super) fn earliest(&self) -> Option<(u64, usize)> {
-        self.heap.first().map(|timer| (timer.due_ns, timer.slot))
+    /// Returns the timer that is due first. It remains until it is reset or cleared.
+    pub(super) fn earliest(&self) -> Option<Timer> {
+        self.heap.first().copied()
     }
 
     /// Returns the time of a member's timer.
@@ -50,8 +51,9 @@ impl Timers {
             self.positions[slot] = self.heap.len();
             self.heap.push(Timer { due_ns, slot });
         }
-        self.heap[self.positions[slot]].due_ns = due_ns;
-        self.sift(self.positions[slot]);
+        let position = self.positions[slot];
+        self.heap[position].due_ns = due_ns;
+        self.sift(position);
     }
 
     /// Removes the timer of a member.
@@ -59,6 +61,7 @@ impl Timers {
         let Some(position) = self.position_of(slot) else { return };
         self.positions[slot] = NO_POSITION;
         self.heap.swap_remove(position);
+        // The last timer has filled the gap, unless it was the removed one.
         if position < self.heap.len() {
             self.sift(position);
         }
@@ -67,19 +70,20 @@ impl Timers {
     /// Moves the timer at a position up or down until the heap is in order again.
     fn sift(&mut self, mut position: usize) {
         let timer = self.heap[position];
-        while position > 0 && timer.due_ns < self.heap[(position - 1) / ARITY].due_ns {
+        // Later ancestors move down.
+        while position > 0 {
             let parent = (position - 1) / ARITY;
+            if self.heap[parent].due_ns <= timer.due_ns {
+                break;
+            }
             self.place_at(position, self.heap[parent]);
             position = parent;
         }
+        // Earlier descendants move up.
         loop {
             let first_child = position * ARITY + 1;
-            let children_end = (first_child + ARITY).min(self.heap.len());
-            let Some(earliest_child) =
-                (first_child..children_end).min_by_key(|position| self.heap[*position].due_ns)
-            else {
-                break;
-            };
+            let children = first_child..(first_child + ARITY).min(self.heap.len());
+            let Some(earliest_child) = children.min_by_key(|child| self.heap[*child].due_ns) else { break };
             if timer.due_ns <= self.heap[earliest_child].due_ns {
                 break;
             }
@@ -119,8 +123,8 @@ mod tests {
                 timers.set(slot, due_ns);
                 model.insert(slot, due_ns);
             }
-            assert_eq!(timers.earliest().map(|(due_ns, _)| due_ns), model.values().min().copied());
-            assert!(timers.earliest().is_none_or(|(due_ns, slot)| model[&slot] == due_ns));
+            assert_eq!(timers.earliest().map(|timer| timer.due_ns), model.values().min().copied());
+            assert!(timers.earliest().is_none_or(|timer| model[&timer.slot] == timer.due_ns));
             assert_eq!(timers.due_ns_of(slot), model.get(&slot).copied());
         }
     }
