@@ -112,11 +112,11 @@ fn quantile(values: &[f64], share: f64) -> f64 {
 pub fn quiet_load(member_count: usize, seed: u64) -> Gate {
     let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(WARM_UP);
-    let datagrams_before = world.datagrams;
+    let datagrams_before = world.datagram_count;
     let period_count = 20_u32;
     world.run_for(Duration::from_secs(u64::from(period_count)));
-    let sent_per_member_and_period =
-        to_f64(world.datagrams - datagrams_before) / to_f64(to_u64(member_count) * u64::from(period_count));
+    let sent_per_member_and_period = to_f64(world.datagram_count - datagrams_before)
+        / to_f64(to_u64(member_count) * u64::from(period_count));
     let ping_and_ack = 2.0;
     let tolerance = 0.025;
     Gate::close_to("messages a member and period", ping_and_ack, tolerance, sent_per_member_and_period)
@@ -306,7 +306,7 @@ pub fn merge(member_count: usize, partition_seconds: u64, seed: u64) -> Vec<Gate
     world.event_filter = is_death;
     // The first member stands for all: it considers this many members dead when the partition heals.
     let declared_dead_count = world.running().next().map_or(0, |(_, swim)| member_count - swim.size());
-    let datagrams_before = world.datagrams;
+    let datagrams_before = world.datagram_count;
     let limit_seconds = if member_count <= 100 {
         5
     } else if member_count <= 1000 {
@@ -320,7 +320,7 @@ pub fn merge(member_count: usize, partition_seconds: u64, seed: u64) -> Vec<Gate
     let death_count = world.reported_events.len();
     let name = format!(
         "whole after {partition_seconds} s in halves ({declared_dead_count} declared dead), {} datagrams",
-        world.datagrams - datagrams_before
+        world.datagram_count - datagrams_before
     );
     vec![
         Gate::within_seconds(&name, to_f64(limit_seconds), elapsed),

@@ -180,7 +180,7 @@ pub struct World {
     /// Number of queued events and timers that have been handled.
     pub events: u64,
     /// Number of datagrams sent.
-    pub datagrams: u64,
+    pub datagram_count: u64,
     /// Hash of the datagrams and the reported events so far.
     trace: u64,
 }
@@ -250,11 +250,11 @@ impl World {
             is_checked: false,
             last_claims: SortedMap::new(),
             events: 0,
-            datagrams: 0,
+            datagram_count: 0,
             trace: 0,
             setting,
         };
-        for _ in 0..world.setting.members {
+        for _ in 0..world.setting.member_count {
             let slot = world.add_slot();
             world.start(slot);
         }
@@ -318,7 +318,7 @@ impl World {
         } else if needs_no_seeds {
             Vec::new()
         } else {
-            (0..SEED_MEMBER_COUNT.min(self.setting.members)).map(peer_name_of).collect()
+            (0..SEED_MEMBER_COUNT.min(self.setting.member_count)).map(peer_name_of).collect()
         };
         let elapsed_seconds = u32::try_from(self.now.as_nanos() / 1_000_000_000).expect("a short run");
         let unique_process_number = (to_u64(slot) << 16) | u64::from(host.boot_number);
@@ -686,7 +686,7 @@ impl World {
     }
 
     fn send_datagram(&mut self, slot: usize, to: Target, mut bytes: Vec<u8>) {
-        self.datagrams += 1;
+        self.datagram_count += 1;
         self.mix_into_trace(self.now.as_nanos() ^ (to_u64(slot) << 40) ^ to_u64(bytes.len()));
         let recipient = self.reachable_slot(slot, to);
         let is_lost = self.setting.loss_ppm > 0 && self.network_rng.chance(self.setting.loss_ppm, 1_000_000);

@@ -10,7 +10,7 @@ use rivven_cluster::swim::{Caution, Timing};
 #[derive(Clone, Debug)]
 pub struct Setting {
     /// Number of members at the start.
-    pub members: usize,
+    pub member_count: usize,
     /// Seed of all randomness.
     pub seed: u64,
     /// Timeouts and intervals of the members.
@@ -35,9 +35,9 @@ pub struct Setting {
 impl Setting {
     /// Returns the setting for members that know each other, on a network without loss or an MTU.
     #[must_use]
-    pub fn new(members: usize, seed: u64) -> Setting {
+    pub fn new(member_count: usize, seed: u64) -> Setting {
         Setting {
-            members,
+            member_count,
             seed,
             timing: Timing::LAN,
             caution: Caution::ALL,
