@@ -180,7 +180,7 @@ impl Frame {
         match self {
             Frame::Request { id, request } => codec::encoded_length(&(id, request)),
             Frame::Reply { id, reply } => codec::encoded_length(&(id, reply)),
-            Frame::Message(Message::Raft(message)) => MESSAGE_BASE_BYTES + message.entries_bytes(),
+            Frame::Message(Message::Raft(message)) => MESSAGE_BASE_BYTES + message.estimated_entries_bytes(),
             Frame::Message(_) => MESSAGE_BASE_BYTES,
         }
     }

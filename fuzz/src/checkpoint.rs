@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use rivven_cluster::driver::{FileBytes as _, Folder as _, SegmentStorage, Storage as _, StorageError};
 use rivven_cluster::node::Durable;
 use rivven_sim::storage::folder::{Image, SimFolder};
-use rivven_sim::storage::suite::{Life, carry_out, owner};
+use rivven_sim::storage::suite::{StoreModel, owner, perform_step};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const NAME: &str = "checkpoint";
@@ -15,12 +15,12 @@ const SEGMENT_BYTES: u64 = 12 * 1024;
 /// The files of a log, its checkpoint, and what a start finds in it.
 static SOUND: LazyLock<(Image, Vec<u8>, Durable)> = LazyLock::new(|| {
     let folder = SimFolder::default();
-    let mut life = Life::new(1);
+    let mut life = StoreModel::new(1);
     let mut store = open(&folder).expect("an empty disk");
     while !folder.attach().list().expect("a sound disk").iter().any(|name| name == NAME) {
-        let step = life.step();
-        carry_out(&mut store, &step).expect("a sound disk");
-        life.done(&step);
+        let step = life.next_step();
+        perform_step(&mut store, &step).expect("a sound disk");
+        life.apply(&step);
         folder.settle();
     }
     drop(store);

@@ -3,7 +3,7 @@
 use rivven_cluster::driver::{Storage as _, StorageError};
 use rivven_cluster::node::{Durable, WriteBatch};
 use rivven_cluster::rng::{Seed, Stream};
-use rivven_sim::storage::suite::{Life, RedbRig, Rig, SegmentRig, Step, carry_out};
+use rivven_sim::storage::suite::{RedbRig, Rig, SegmentRig, Step, StoreModel, perform_step};
 
 /// Maximum number of steps that a tape decides, for the segment log and for redb, which takes much longer to open.
 const STEPS_MAX: (usize, usize) = (40, 6);
@@ -15,7 +15,7 @@ const STEPS_MAX: (usize, usize) = (40, 6);
 /// states. Returns the number of steps.
 pub fn storage(tape: &[u8]) -> usize {
     let (life, fate) = tape.split_at(tape.len() / 2);
-    let life = Life::of(Seed::new(0).stream("storage life", 0).behind(life));
+    let life = StoreModel::with_rng(Seed::new(0).stream("storage life", 0).behind(life));
     let mut fate = Seed::new(0).stream("storage fate", 0).behind(fate);
     let steps = tape.len() / 8;
     if fate.chance(1, 4) {
@@ -28,7 +28,7 @@ pub fn storage(tape: &[u8]) -> usize {
 struct World<R: Rig> {
     rig: R,
     store: Option<R::Store>,
-    life: Life,
+    life: StoreModel,
     fate: Stream,
     /// All states that were ever durable.
     once: Vec<Durable>,
@@ -37,7 +37,7 @@ struct World<R: Rig> {
 }
 
 impl<R: Rig> World<R> {
-    fn begin(life: Life, fate: Stream) -> World<R> {
+    fn begin(life: StoreModel, fate: Stream) -> World<R> {
         let rig = R::empty();
         let store = rig.open().expect("an empty disk");
         rig.settle();
@@ -46,7 +46,7 @@ impl<R: Rig> World<R> {
 
     fn play(mut self, steps: usize) -> usize {
         for _ in 0..steps {
-            let step = self.life.step();
+            let step = self.life.next_step();
             match self.fate.below(16) {
                 0 => self.lose_power(&step),
                 1 => {
@@ -79,10 +79,10 @@ impl<R: Rig> World<R> {
 
     /// Carries out a step. It may fail only because of a sync that was set to fail.
     fn take(&mut self, step: &Step) {
-        match carry_out(self.store(), step) {
+        match perform_step(self.store(), step) {
             Ok(()) => {
                 self.rig.settle();
-                self.life.done(step);
+                self.life.apply(step);
             }
             Err(error) => {
                 assert!(self.may_fail, "nothing was to fail: {error}");
@@ -94,7 +94,7 @@ impl<R: Rig> World<R> {
 
     /// Cuts the power during a step.
     fn lose_power(&mut self, step: &Step) {
-        if carry_out(self.store(), step).is_err() {
+        if perform_step(self.store(), step).is_err() {
             assert!(self.may_fail, "nothing was to fail");
             self.may_fail = false;
         }
@@ -119,9 +119,9 @@ impl<R: Rig> World<R> {
             Step::Write(batch) if is_done => Step::Write(WriteBatch { logs: Vec::new(), ..batch.clone() }),
             Step::Write(_) | Step::Save(_) => step.clone(),
         };
-        carry_out(self.store(), &again).unwrap_or_else(|error| panic!("{again:?} again: {error}"));
+        perform_step(self.store(), &again).unwrap_or_else(|error| panic!("{again:?} again: {error}"));
         self.rig.settle();
-        self.life.done(step);
+        self.life.apply(step);
     }
 
     /// Ends the process, and opens the store in another one.

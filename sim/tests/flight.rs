@@ -28,7 +28,7 @@ use rivven_cluster::raft::Timing;
 use rivven_cluster::testing::TestCluster;
 use rivven_cluster::time::{Instant, WallSeconds};
 use rivven_sim::cluster::flight::decode_flight;
-use rivven_sim::flight::branch::{Turn, branch};
+use rivven_sim::flight::branch::{BranchOptions, branch};
 use rivven_sim::flight::{Ending, replay};
 use rivven_sim::observe::trace::Trace;
 
@@ -106,7 +106,11 @@ fn flight_recordings_of_a_cluster_replay_to_the_same_outputs() {
             );
             let flight = decode_flight(&bytes).expect("a flight");
             let played = replay(&flight, &mut Trace::off());
-            assert!(played.is_same() && played.outputs > 50, "{}: {played:?}", path.display());
+            assert!(
+                played.matches_recording() && played.matching_output_count > 50,
+                "{}: {played:?}",
+                path.display()
+            );
         }
     }
 }
@@ -203,9 +207,9 @@ fn branching_can_drop_some_inputs_but_not_a_completed_write() {
     assert_eq!(code, Some(0), "{told}");
     assert!(told.contains("the outputs first differ"), "the node cannot progress without the disk: {told}");
     let makes_no_difference = |number: &usize| {
-        let turn = Turn { input: *number, then: Duration::from_secs(1) };
+        let turn = BranchOptions { omitted_input_number: *number, extra_time: Duration::from_secs(1) };
         let branched = branch(&flight, turn, &mut Trace::off()).expect("there is such an input");
-        assert_eq!(branched.broken, None, "without input {number}");
+        assert_eq!(branched.violation, None, "without input {number}");
         branched.divergence.is_none()
     };
     let lost = (1..=inputs.len()).find(makes_no_difference).expect("some are said twice, or late");

@@ -136,7 +136,7 @@ impl Rules {
     /// * `active` is `None` if the log has activated no version yet.
     /// * `member_rules` has the rules of each member's binary, or `None` for a member that has not reported them.
     /// * `is_new_cluster` means that the cluster has not applied any command yet.
-    pub(crate) fn next(
+    pub(crate) fn next_version(
         &self,
         active: Option<&RulesInForce>,
         member_rules: &[Option<&Rules>],
@@ -237,7 +237,7 @@ pub enum OtherRules {
 
 impl OtherRules {
     /// Creates the error for a binary whose state machine differs from the cluster's.
-    pub(crate) fn between(cluster: &Rules, binary: &Rules) -> OtherRules {
+    pub(crate) fn name_mismatch(cluster: &Rules, binary: &Rules) -> OtherRules {
         OtherRules::Name { cluster: cluster.name.clone(), own: binary.name.clone() }
     }
 }
@@ -276,20 +276,21 @@ mod tests {
         let old = Rules::new("store", 1..=1);
         let new = Rules::new("store", 1..=3);
         let active = store(1);
-        let next = |member_rules: &[Option<&Rules>]| new.next(Some(&active), member_rules, false);
+        let next = |member_rules: &[Option<&Rules>]| new.next_version(Some(&active), member_rules, false);
         assert_eq!(next(&[Some(&new), Some(&new)]), NextVersion::Ready(store(2)));
         assert_eq!(next(&[Some(&new), Some(&old)]), NextVersion::Unsupported(store(2)));
         assert_eq!(next(&[Some(&new), None]), NextVersion::Unsupported(store(2)));
-        assert_eq!(old.next(Some(&active), &[Some(&new), Some(&old)], false), NextVersion::None);
-        assert_eq!(Rules::default().next(None, &[], true), NextVersion::None);
+        assert_eq!(old.next_version(Some(&active), &[Some(&new), Some(&old)], false), NextVersion::None);
+        assert_eq!(Rules::default().next_version(None, &[], true), NextVersion::None);
     }
 
     #[test]
     fn new_cluster_starts_at_the_oldest_version_that_all_members_support() {
         let early = Rules::new("store", 1..=3);
         let late = Rules::new("store", 2..=3);
-        let next =
-            |member_rules: &[Option<&Rules>], is_new_cluster| early.next(None, member_rules, is_new_cluster);
+        let next = |member_rules: &[Option<&Rules>], is_new_cluster| {
+            early.next_version(None, member_rules, is_new_cluster)
+        };
         assert_eq!(next(&[Some(&early), Some(&late)], true), NextVersion::Ready(store(2)));
         let other = Rules::new("store", 1..=1);
         assert_eq!(next(&[Some(&other), Some(&late)], true), NextVersion::Unsupported(store(2)));
@@ -308,11 +309,11 @@ mod tests {
         assert_eq!(new.check(&active), Ok(()));
         assert!(old.is_same_machine(&new) && new.is_same_machine(&old));
         assert_eq!(
-            new.next(Some(&active), &[Some(&new), Some(&old)], false),
+            new.next_version(Some(&active), &[Some(&new), Some(&old)], false),
             NextVersion::Unsupported(RulesInForce::new("shop", 2))
         );
         assert_eq!(
-            new.next(Some(&active), &[Some(&new)], false),
+            new.next_version(Some(&active), &[Some(&new)], false),
             NextVersion::Ready(RulesInForce::new("shop", 2))
         );
         assert!(!old.is_same_machine(&Rules::new("store", 1..=2)));

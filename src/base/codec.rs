@@ -102,7 +102,7 @@ pub(crate) fn decode_seed<'a, S: DeserializeSeed<'a>>(
 /// # Panics
 ///
 /// As [`encode`].
-pub(crate) fn encode_exactly<T: Serialize>(value: &T) -> Bytes {
+pub(crate) fn encode_presized<T: Serialize>(value: &T) -> Bytes {
     let mut bytes = Vec::with_capacity(encoded_length(value));
     encode_into(value, &mut bytes);
     Bytes::from(bytes)

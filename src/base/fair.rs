@@ -79,13 +79,13 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
     /// Queues an item of this many bytes.
     pub(crate) fn push(&mut self, flow: F, bytes: usize, item: T) -> QueueKey {
         let may_be_quiet = true;
-        self.push_as(flow, bytes, item, may_be_quiet)
+        self.push_with_hint(flow, bytes, item, may_be_quiet)
     }
 
     /// Like [`FairQueue::push`], but treats the flow as quiet only if `may_be_quiet`.
     ///
     /// Pass `false` for a flow with a backlog outside this queue. A long round trip spaces its items out, so it can look quiet.
-    pub(crate) fn push_as(&mut self, flow: F, bytes: usize, item: T, may_be_quiet: bool) -> QueueKey {
+    pub(crate) fn push_with_hint(&mut self, flow: F, bytes: usize, item: T, may_be_quiet: bool) -> QueueKey {
         self.sequence += 1;
         let end = self.advance_flow_end(flow, to_u64(bytes));
         let start = end - to_u64(bytes);

@@ -108,7 +108,7 @@ pub const TRANSACTIONS: u16 = 3;
 /// All voters uphold the leader's lease, so the leader can answer queries under it.
 pub(crate) const LEASE_READS: u16 = 3;
 /// Any client may raise the cluster to this level. Higher levels need an operator.
-pub(crate) const RAISED_BY_CLIENTS: u16 = 3;
+pub(crate) const CLIENT_RAISABLE_LEVEL_MAX: u16 = 3;
 
 // Level 4
 
@@ -125,7 +125,7 @@ pub(crate) const DIVERGENCE_CHECKS: u16 = 4;
 /// All nodes understand `Rejection::DiskFull`.
 pub(crate) const DISK_FULL_REJECTION: u16 = 4;
 /// No session is evicted, so a leader may answer a committed renewal before it has applied it.
-pub(crate) const EARLY_RENEWALS: u16 = 4;
+pub(crate) const RENEWAL_BEFORE_APPLY: u16 = 4;
 
 // Level 5
 
@@ -140,11 +140,11 @@ pub const ACCESS_CONTROL: u16 = 5;
 /// Lowest feature level with exchanges, which are requests for many partitions at once, and with opaque batches.
 pub const EXCHANGES: u16 = 5;
 /// All nodes hash their states at the same entry, however large they are.
-pub(crate) const AUDITS: u16 = 5;
+pub(crate) const STATE_AUDITS: u16 = 5;
 /// The leader appends the cluster time to the log, so that queries on its followers can read it.
-pub(crate) const SHARED_TIME: u16 = 5;
+pub(crate) const TIME_ANNOUNCEMENTS: u16 = 5;
 /// A system key stays attached to its session when it is overwritten.
-pub(crate) const LASTING_ATTACHMENTS: u16 = 5;
+pub(crate) const OVERWRITE_KEEPS_SESSION: u16 = 5;
 /// The nesting of a typed command is limited.
 pub(crate) const DEPTH_LIMIT: u16 = 5;
 /// The admission of a joining node can be corrected, and its expiry postponed.
@@ -185,7 +185,7 @@ pub(crate) const CONTENT_HASH: u16 = 7;
 /// A grant can allow a client only to produce.
 pub(crate) const PRODUCE_GRANTS: u16 = 7;
 /// The log records which later generations of the cluster, such as test copies, have run at the same time as its members.
-pub(crate) const COPIES_RECORDED: u16 = 7;
+pub(crate) const COEXISTING_GENERATIONS: u16 = 7;
 /// An encoded message can name the lineage of its sender.
 pub(crate) const MESSAGE_LINEAGE: u16 = 7;
 /// The replication factor of a topic can change.
@@ -197,4 +197,4 @@ pub(crate) const DRAIN_BLOCKS_REPLICAS: u16 = 7;
 /// A node reports the sizes of its disk and its replicas to the controller.
 pub(crate) const DISK_REPORTS: u16 = 7;
 /// A cluster can choose the number of virtual nodes on its hash ring, which is then final.
-pub(crate) const SIZED_RINGS: u16 = 7;
+pub(crate) const CONFIGURABLE_RING_SIZE: u16 = 7;

@@ -30,9 +30,9 @@ use crate::base::primitives::{saturating_u64, to_u64, to_usize};
 use crate::base::time::Instant;
 
 /// Size of the window of a new or idle peer, in bytes. It takes a second at 2 Mbit/s.
-const BYTES_MIN: usize = 256 * 1024;
+const WINDOW_BYTES_MIN: usize = 256 * 1024;
 /// Maximum size of a window in bytes. It fills a link of 200 Mbit/s with a round trip of 250 ms.
-pub(crate) const BYTES_MAX: usize = 8 * 1024 * 1024;
+pub(crate) const WINDOW_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Number of messages (*chunks*) that fill a window. While one is being acknowledged, the others keep the link busy.
 pub(crate) const CHUNKS_PER_WINDOW: usize = 8;
 /// Longest time over which acknowledgements are counted.
@@ -87,16 +87,16 @@ impl Window {
     }
 
     /// Returns the size of the window in bytes.
-    pub(crate) fn limit(&self) -> usize {
+    pub(crate) fn limit_bytes(&self) -> usize {
         // Each acknowledged byte widens the window at once, as in slow start. When a new period begins, the count of the
         // previous one keeps the window open.
-        let window_bytes = self.current_bytes.saturating_add(BYTES_MIN).max(self.previous_bytes);
-        Knob::WindowBytes.or(window_bytes.min(BYTES_MAX))
+        let window_bytes = self.current_bytes.saturating_add(WINDOW_BYTES_MIN).max(self.previous_bytes);
+        Knob::WindowBytes.or(window_bytes.min(WINDOW_BYTES_MAX))
     }
 
     /// Returns the number of bytes that one message should carry.
     pub(crate) fn chunk_bytes(&self) -> usize {
-        self.limit().div_ceil(CHUNKS_PER_WINDOW)
+        self.limit_bytes().div_ceil(CHUNKS_PER_WINDOW)
     }
 }
 
@@ -110,7 +110,7 @@ mod tests {
         for round in 1..=50 {
             window.acknowledge(
                 Instant::ORIGIN + Duration::from_millis(200) * round,
-                window.limit().min(bytes_per_period / 5),
+                window.limit_bytes().min(bytes_per_period / 5),
             );
         }
         window
@@ -118,9 +118,9 @@ mod tests {
 
     #[test]
     fn window_holds_one_second_of_the_link_within_its_bounds() {
-        assert!((BYTES_MIN..=BYTES_MIN + 25_000).contains(&settled_on(25_000).limit()));
-        assert!((2_500_000..=BYTES_MIN + 2_500_000).contains(&settled_on(2_500_000).limit()));
-        assert_eq!(settled_on(25_000_000).limit(), BYTES_MAX);
+        assert!((WINDOW_BYTES_MIN..=WINDOW_BYTES_MIN + 25_000).contains(&settled_on(25_000).limit_bytes()));
+        assert!((2_500_000..=WINDOW_BYTES_MIN + 2_500_000).contains(&settled_on(2_500_000).limit_bytes()));
+        assert_eq!(settled_on(25_000_000).limit_bytes(), WINDOW_BYTES_MAX);
     }
 
     #[test]
@@ -130,13 +130,13 @@ mod tests {
         for step in 1..=100 {
             window.acknowledge(Instant::ORIGIN + Duration::from_millis(10_000 + 50 * step), 125_000);
         }
-        assert!((1_000_000..=BYTES_MIN + 1_000_000).contains(&window.limit()));
+        assert!((1_000_000..=WINDOW_BYTES_MIN + 1_000_000).contains(&window.limit_bytes()));
     }
 
     #[test]
     fn window_shrinks_after_a_pause() {
         let mut window = settled_on(2_500_000);
         window.acknowledge(Instant::ORIGIN + Duration::from_secs(60), 100);
-        assert_eq!(window.limit(), BYTES_MIN + 100);
+        assert_eq!(window.limit_bytes(), WINDOW_BYTES_MIN + 100);
     }
 }

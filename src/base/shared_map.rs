@@ -90,7 +90,12 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     }
 
     /// Changes the value of a key if it has one. Otherwise, sets it to the value that `make` returns.
-    pub(crate) fn change_or_insert(&mut self, key: K, change: impl FnOnce(&mut V), make: impl FnOnce() -> V) {
+    pub(crate) fn update_or_insert_with(
+        &mut self,
+        key: K,
+        change: impl FnOnce(&mut V),
+        make: impl FnOnce() -> V,
+    ) {
         let chunk = chunk_for_insert(&mut self.chunks, &key);
         let previous_length = chunk.len();
         chunk.entry(key).and_modify(change).or_insert_with(make);
@@ -310,7 +315,7 @@ mod tests {
                 if step % 2 == 0 {
                     assert_eq!(shared.insert(key, step), plain.insert(key, step));
                 } else {
-                    shared.change_or_insert(key, |value| *value += step, || step);
+                    shared.update_or_insert_with(key, |value| *value += step, || step);
                     plain.entry(key).and_modify(|value| *value += step).or_insert(step);
                 }
             } else {

@@ -48,7 +48,7 @@ impl SpaceBudget {
     }
 
     /// Counts `bytes` as used, but no more than are left.
-    pub(crate) fn take(&mut self, bytes: u64) {
+    pub(crate) fn consume(&mut self, bytes: u64) {
         let consumed_bytes = bytes.min(self.left);
         self.left -= consumed_bytes;
         self.used += consumed_bytes;

@@ -44,7 +44,7 @@ impl Instant {
     ///
     /// Each period is shortened by up to an eighth, until the runs fall on multiples of the interval. Different kinds of work then
     /// share their wake-ups and their packets.
-    pub(crate) fn next_period(self, interval: Duration) -> Instant {
+    pub(crate) fn next_periodic_run(self, interval: Duration) -> Instant {
         if interval.is_zero() {
             return self;
         }
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn periods_shrink_a_little_until_they_are_aligned() {
-        let next = |at: &Instant| Some(at.next_period(Duration::from_nanos(800)));
+        let next = |at: &Instant| Some(at.next_periodic_run(Duration::from_nanos(800)));
         let runs = core::iter::successors(Some(Instant(250)), next).map(Instant::as_nanos);
         assert_eq!(Vec::from_iter(runs.take(5)), [250, 950, 1650, 2400, 3200]);
     }

@@ -307,7 +307,7 @@ impl Call {
                 (reason, FailureKind::NotSent)
             }
             Err(Failure::Refused(reason)) => {
-                let refusal = reason_at(address, &reason);
+                let refusal = prefix_with_address(address, &reason);
                 self.refusals.record_certificate_refusal(address, ClientError::refused(&refusal), nodes);
                 self.attempts.certificate_refusal = Some(refusal);
                 (reason, FailureKind::CertificateRefused)
@@ -319,7 +319,7 @@ impl Call {
         // If the deadline has cut this attempt short, the previous attempt's reason is more informative.
         let reason = match self.attempts.last_reason.take() {
             Some(previous_reason) if is_cut_short => previous_reason,
-            Some(_) | None => reason_at(address, &reason),
+            Some(_) | None => prefix_with_address(address, &reason),
         };
         let may_retry = self.attempts.record_failure(reason, may_have_happened);
         if may_retry && !self.refusals.is_denial_final() {
@@ -430,7 +430,7 @@ impl Call {
 
     /// Returns the error for a request whose client was closed.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn closed(&self) -> ClientError {
+    pub(crate) fn closed_error(&self) -> ClientError {
         if self.is_outcome_unknown() { self.final_error() } else { ClientError::Closed }
     }
 
@@ -463,7 +463,7 @@ impl Call {
 }
 
 /// Prefixes the reason for a failure with the node's address, unless the reason already starts with it.
-pub(crate) fn reason_at(address: &PeerName, reason: &str) -> String {
+pub(crate) fn prefix_with_address(address: &PeerName, reason: &str) -> String {
     let has_address = reason.strip_prefix(address.as_str()).is_some_and(|rest| rest.starts_with([' ', ':']));
     if has_address { reason.to_owned() } else { format!("{address}: {reason}") }
 }

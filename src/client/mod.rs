@@ -45,7 +45,7 @@ mod stamps;
 mod watch;
 
 #[cfg(feature = "quic-base")]
-pub(crate) use self::call::reason_at;
+pub(crate) use self::call::prefix_with_address;
 pub use self::group::{GroupMember, GroupRecords, GroupSettings};
 pub use self::outcome::{Answered, ClientError, Committed};
 pub use self::partition_call::PartitionError;

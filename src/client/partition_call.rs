@@ -6,7 +6,7 @@
 
 use core::time::Duration;
 
-use super::call::{Attempts, Failure, reason_at};
+use super::call::{Attempts, Failure, prefix_with_address};
 use super::outcome::ClientError;
 use crate::application::access::DenialKind;
 use crate::base::id::{NodeId, PartitionId, PeerName};
@@ -199,13 +199,14 @@ impl PartitionCall {
         if self.is_write && is_first_unknown_outcome {
             self.deadline = self.deadline.min(self.attempt_started_at + self.retry_window);
         }
-        let may_retry = self.attempts.record_failure(reason_at(address, &reason), may_have_happened);
+        let may_retry =
+            self.attempts.record_failure(prefix_with_address(address, &reason), may_have_happened);
         if may_retry { None } else { Some(Err(Unanswered::Unknown(self.attempts.describe_failure()))) }
     }
 
     /// Records that the node at `address` has refused the client's certificate.
     fn on_certificate_refused(&mut self, address: &PeerName, reason: String) -> ErrorClass {
-        let refusal = reason_at(address, &reason);
+        let refusal = prefix_with_address(address, &reason);
         let error = ClientError::refused(&refusal);
         self.attempts.certificate_refusal = Some(refusal);
         // Only a revocation is final. Any other refusal may be the leader's own fault, and another leader may take over.

@@ -167,7 +167,7 @@ impl Reader {
 
     /// Returns the leader epoch in which the position was validated.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn checked_in(&self) -> Option<LeaderEpoch> {
+    pub(crate) fn validated_epoch(&self) -> Option<LeaderEpoch> {
         if let Validation::Validated(epoch) = self.validation { Some(epoch) } else { None }
     }
 

@@ -47,7 +47,7 @@ pub struct Numbers {
     /// The new number of an overtaken command. No further number is assigned until it is released.
     pending_retry: Option<u64>,
     /// Whether the session has certainly ended.
-    is_finished: bool,
+    has_ended: bool,
     /// Timing of the session's lease. Each command that is answered renews it.
     lease_time: LeaseTime,
 }
@@ -68,7 +68,7 @@ impl Numbers {
             highest_answered: 0,
             longest_answer_bytes: 0,
             pending_retry: None,
-            is_finished: false,
+            has_ended: false,
             lease_time,
         }
     }
@@ -82,7 +82,7 @@ impl Numbers {
     ///
     /// Returns [`ClientError::SessionExpired`] if the session is known to have ended.
     pub fn begin(&mut self, is_retry: bool) -> Result<Option<u64>, ClientError> {
-        if self.is_finished {
+        if self.has_ended {
             return Err(ClientError::SessionExpired);
         }
         let number = self.next_number;
@@ -119,7 +119,7 @@ impl Numbers {
     ) -> Result<Option<Reply>, ClientError> {
         let is_closing_command = number == Ticket::END;
         if is_closing_command && matches!(reply, Reply::Done { .. } | Reply::Expired) {
-            self.mark_finished();
+            self.mark_ended();
             return Ok(Some(reply));
         }
         if let Reply::Done { answer, .. } = &reply {
@@ -133,7 +133,7 @@ impl Numbers {
         // `Expired` means that the session has ended, or that later commands have overtaken this one.
         let cannot_be_overtaken = number == Numbers::RENEWAL || self.pending_retry == Some(number);
         if cannot_be_overtaken {
-            self.mark_finished();
+            self.mark_ended();
             return Err(ClientError::SessionExpired);
         }
         if !call.may_have_happened() {
@@ -157,26 +157,26 @@ impl Numbers {
     }
 
     /// Records that the session has ended, or that the client is closing it.
-    pub(crate) fn mark_finished(&mut self) {
-        self.is_finished = true;
+    pub(crate) fn mark_ended(&mut self) {
+        self.has_ended = true;
         self.lease_time.mark_lost();
     }
 
     /// Records that the lease is lost, although the session may still be open.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn abandon(&mut self) {
+    pub(crate) fn mark_lease_lost(&mut self) {
         self.lease_time.mark_lost();
     }
 
     /// Returns whether the session is known to have ended. One whose lease is lost may still be open.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn is_finished(&self) -> bool {
-        self.is_finished
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has_ended
     }
 
     /// Returns whether the session has ended, and no command waits for an answer.
     pub(super) fn is_drained(&self) -> bool {
-        self.is_finished && self.in_flight.is_empty()
+        self.has_ended && self.in_flight.is_empty()
     }
 
     /// Returns when the session must be renewed, and until when it is certainly alive.

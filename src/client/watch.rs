@@ -34,7 +34,7 @@ impl WatchPosition {
     /// Returns [`ClientError::Refused`] if the changes are not in the history, and [`ClientError::Answer`] if the
     /// answer cannot be decoded. The position is unchanged.
     pub fn answered(&mut self, applied_index: LogIndex, answer: &[u8]) -> Result<Changes, ClientError> {
-        self.check_known_at(applied_index)?;
+        self.check_not_ahead_of(applied_index)?;
         let changes = match decode::<Changes>(answer) {
             Ok(changes) => changes,
             // The cluster kept a history when the watch began. It has none now, so it was restored from an older backup.
@@ -50,7 +50,7 @@ impl WatchPosition {
     /// Checks that the position is not ahead of a node's `applied_index`.
     ///
     /// Each query sees everything that was answered before it, so a position that is ahead belongs to another log.
-    pub(crate) fn check_known_at(&self, applied_index: LogIndex) -> Result<(), ClientError> {
+    pub(crate) fn check_not_ahead_of(&self, applied_index: LogIndex) -> Result<(), ClientError> {
         if self.after > applied_index {
             return Err(self.compacted_error(applied_index));
         }

@@ -9,7 +9,7 @@
 //! generations of a cluster are unique and totally ordered, even if two surviving nodes are recovered, or one backup is
 //! restored twice.
 //!
-//! A recovery also makes the log index *leap*: it skips ahead to the wall-clock time multiplied by [`INDEXES_PER_SECOND`],
+//! A recovery also makes the log index *leap*: it skips ahead to the wall-clock time multiplied by [`INDEXES_PER_SECOND_MAX`],
 //! which the lost log cannot have reached. The time of the last recovery can therefore be estimated from any later index.
 
 use core::fmt;
@@ -28,7 +28,7 @@ use crate::raft::MEMBERS_MAX;
 /// Maximum number of generations in a [`Coexistence`]. When it is full, the earliest generation is dropped.
 const COEXISTING_GENERATIONS_MAX: usize = 64;
 /// Upper limit on the entries per second that a log grows by, on average over its life.
-pub(crate) const INDEXES_PER_SECOND: u64 = 1 << 20;
+pub(crate) const INDEXES_PER_SECOND_MAX: u64 = 1 << 20;
 /// Minimum distance by which a recovery makes the index and the term leap, in seconds of growth at their maximum rates. No
 /// log grows that far without a recovery.
 pub(crate) const LEAP_SECONDS_MIN: u64 = 1 << 20;
@@ -106,7 +106,7 @@ pub(crate) struct Coexistence(SortedMap<Generation, BTreeSet<NodeId>>);
 
 /// The options of `recover` or `restore`, which are stored until the next start of the survivor begins the new generation.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct Succession {
+pub(crate) struct RecoveryOptions {
     pub(crate) origin: Origin,
     /// The new ID, if the operator asked for an independent cluster. `None` keeps the ID.
     pub(crate) new_id: Option<ClusterId>,
@@ -194,7 +194,7 @@ impl Coexistence {
     }
 
     /// Iterates over the members that have run at the same time as `generation`.
-    pub(crate) fn members_beside(&self, generation: Generation) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn coexisting_members_of(&self, generation: Generation) -> impl Iterator<Item = NodeId> {
         static NO_MEMBERS: BTreeSet<NodeId> = BTreeSet::new();
         self.0.get(&generation).unwrap_or(&NO_MEMBERS).iter().copied()
     }
@@ -221,8 +221,13 @@ impl GenerationInfo {
 
     /// Returns the generation that a recovery begins if the log continues at `index`. It is later than every known
     /// generation, even if the wall clock is behind.
-    pub(super) fn next_generation(&self, index: LogIndex, succession: &Succession, nonce: u32) -> Generation {
-        let latest_known_generation = self.generation.max(succession.after);
+    pub(super) fn next_generation(
+        &self,
+        index: LogIndex,
+        options: &RecoveryOptions,
+        nonce: u32,
+    ) -> Generation {
+        let latest_known_generation = self.generation.max(options.after);
         let mut seconds = latest_known_generation.seconds.saturating_add(1);
         if let Some(recovery_seconds) = recovery_seconds_from_index(index) {
             seconds = seconds.max(recovery_seconds);
@@ -262,10 +267,10 @@ impl ForcedRecovery {
     }
 }
 
-impl Succession {
+impl RecoveryOptions {
     /// Merges these options with those of a later `recover` or `restore` that ran before the node started.
-    pub(crate) fn followed_by(self, later: Succession) -> Succession {
-        Succession {
+    pub(crate) fn merge(self, later: RecoveryOptions) -> RecoveryOptions {
+        RecoveryOptions {
             origin: self.origin.max(later.origin),
             new_id: later.new_id.or(self.new_id),
             after: self.after.max(later.after),
@@ -288,7 +293,7 @@ pub(crate) fn highest_id_of_lost_log(index: LogIndex) -> Option<NodeId> {
 
 /// Estimates the time of the last recovery from a log index, in seconds since 1970. `None` if the index is too low to have leapt.
 fn recovery_seconds_from_index(index: LogIndex) -> Option<u64> {
-    let seconds = index.value() / INDEXES_PER_SECOND;
+    let seconds = index.value() / INDEXES_PER_SECOND_MAX;
     (seconds >= LEAP_SECONDS_MIN).then_some(seconds)
 }
 

@@ -8,7 +8,7 @@ use crate::node::Lineage;
 use crate::quic::DEFAULT_TIMEOUT;
 use crate::quic::{
     Client, ClientConfig, CredentialFiles, Credentials, CredentialsError, EndpointError, Environment,
-    Visibility, read_pem, unreadable, unwritable, write_file,
+    Visibility, read_pem, unreadable_file_error, unwritable_file_error, write_file,
 };
 
 /// Beginning of the line that lists the nodes.
@@ -71,13 +71,14 @@ impl ClientFile {
                 );
             }
             if let Some(text) = lineage_text {
-                lineage = Some(
-                    text.parse().map_err(|error| unreadable(path, format!("line {line_number}: {error}")))?,
-                );
+                lineage =
+                    Some(text.parse().map_err(|error| {
+                        unreadable_file_error(path, format!("line {line_number}: {error}"))
+                    })?);
             }
             let Some(address_list) = address_list else { continue };
             for item in list_items(address_list) {
-                let line_error = |error| unreadable(path, format!("line {line_number}: {error}"));
+                let line_error = |error| unreadable_file_error(path, format!("line {line_number}: {error}"));
                 // The item is validated in its original case. The error quotes it, and would not recognize and redact a
                 // private key in lower case.
                 item.parse::<PeerName>().map_err(line_error)?;
@@ -88,7 +89,7 @@ impl ClientFile {
             }
         }
         if addresses.is_empty() {
-            return Err(unreadable(
+            return Err(unreadable_file_error(
                 path,
                 format!("it names no node; add a line such as `{ADDRESSES_LABEL} node1:9093, node2:9093`"),
             ));
@@ -110,7 +111,8 @@ impl ClientFile {
             addresses.join(", "),
             self.credentials.to_pem()
         );
-        write_file(path, text.as_bytes(), Visibility::Owner).map_err(|error| unwritable(path, &error))
+        write_file(path, text.as_bytes(), Visibility::Owner)
+            .map_err(|error| unwritable_file_error(path, &error))
     }
 }
 

@@ -62,7 +62,7 @@ impl NodeFile {
         let bind_address = self.settings.bind_address;
         // All nodes may share one list of peers, which then includes this node.
         self.settings.peers =
-            peers.into_iter().filter(|peer| !own_address::is_own(peer, bind_address)).collect();
+            peers.into_iter().filter(|peer| !own_address::leads_to_own_socket(peer, bind_address)).collect();
         let mut member_addresses = Vec::new();
         if self.runnable.data_dir.exists() {
             // Only IP addresses are used, so host names are skipped.

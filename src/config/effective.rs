@@ -94,7 +94,7 @@ impl Settings {
             let budget = self
                 .partitioning
                 .as_ref()
-                .and_then(|partitioning| MemoryBudget::of_replicas(&partitioning.node.replicas));
+                .and_then(|partitioning| MemoryBudget::from_replica_settings(&partitioning.node.replicas));
             if let Some(budget) = &budget {
                 yaml.line("memory_bytes", &budget.bytes());
             }

@@ -26,11 +26,11 @@ use crate::cluster_state::enrollment::{EnrollmentResponse, JoinRefusal};
 use crate::driver::{Handle, Observer};
 use crate::node::{Caller, Event, Lineage, Members, Reply, Request, StartOptions};
 use crate::partition::metadata::{Command, FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
-use crate::partition::upkeep::SCRUB_RATE;
+use crate::partition::upkeep::DEFAULT_SCRUB_RATE;
 use crate::quic::own_address::NoOwnAddress;
 use crate::quic::{
-    Authority, BoxFuture, BoxedMachine, Client, CredentialFiles, Credentials, CredentialsError, Embedded,
-    NodeSettings, OnEvent, OperatorSource, RaftNode, RaftNodeError, TokenError,
+    Application, Authority, BoxFuture, BoxedMachine, Client, CredentialFiles, Credentials, CredentialsError,
+    EventCallback, NodeSettings, OperatorSource, RaftNode, RaftNodeError, TokenError,
 };
 
 /// Interval at which certificate files are polled, so that a renewed certificate is reloaded.
@@ -187,7 +187,7 @@ impl RaftNode {
         state_machine: BoxedMachine,
     ) -> BoxFuture<Result<RaftNode, NodeFileError>> {
         Box::pin(run_blocking(move || {
-            let ignore_events = OnEvent(|_| ());
+            let ignore_events = EventCallback(|_| ());
             NodeFile::read(&path)?.start_blocking(Box::new((state_machine, ignore_events)))
         }))
     }
@@ -198,7 +198,7 @@ impl NodeFile {
     #[must_use]
     pub fn effective(&self) -> String {
         let mut options = self.configured_options();
-        options.scrub_rate.get_or_insert(SCRUB_RATE);
+        options.scrub_rate.get_or_insert(DEFAULT_SCRUB_RATE);
         self.settings.effective_with(&options)
     }
 
@@ -273,7 +273,7 @@ impl NodeFile {
         state_machine: Box<dyn StateMachine + Send>,
         on_event: fn(&Event),
     ) -> BoxFuture<Result<RaftNode, NodeFileError>> {
-        self.start_embedded(Box::new((BoxedMachine(state_machine), OnEvent(on_event))))
+        self.start_application(Box::new((BoxedMachine(state_machine), EventCallback(on_event))))
     }
 
     /// Starts the node like [`RaftNode::from_file`], with an observer.
@@ -286,16 +286,19 @@ impl NodeFile {
         S: StateMachine + Send + 'static,
         O: Observer<S> + Send + 'static,
     {
-        self.start_embedded(Box::new((state_machine, observer))).await
+        self.start_application(Box::new((state_machine, observer))).await
     }
 
-    /// The part of `start` that is not generic. `embedded` is the application's state machine with its observer.
+    /// The part of `start` that is not generic. `application` is the application's state machine with its observer.
     #[inline(never)]
-    fn start_embedded(self, embedded: Box<dyn Embedded>) -> BoxFuture<Result<RaftNode, NodeFileError>> {
-        Box::pin(run_blocking(move || self.start_blocking(embedded)))
+    fn start_application(
+        self,
+        application: Box<dyn Application>,
+    ) -> BoxFuture<Result<RaftNode, NodeFileError>> {
+        Box::pin(run_blocking(move || self.start_blocking(application)))
     }
 
-    fn start_blocking(self, embedded: Box<dyn Embedded>) -> Result<RaftNode, NodeFileError> {
+    fn start_blocking(self, application: Box<dyn Application>) -> Result<RaftNode, NodeFileError> {
         let credentials = self.prepare_start()?;
         let first_token_request = self.first_token_request();
         let is_first_node = first_token_request.is_some();
@@ -319,7 +322,7 @@ impl NodeFile {
             RENEWAL_INTERVAL,
         );
         let temp_dir = None;
-        let mut node = RaftNode::launch(settings, operator_source, temp_dir, embedded)?;
+        let mut node = RaftNode::launch(settings, operator_source, temp_dir, application)?;
         if let Some(endpoint) = endpoint {
             let address = endpoint.address;
             let shutdown = endpoint
@@ -357,7 +360,11 @@ impl NodeFile {
             virtual_nodes,
             ..self.configured_options()
         };
-        NodeSettings { options, shared: Some(template::shared_settings(&self.settings)), ..builder.into() }
+        NodeSettings {
+            options,
+            settings_for_joiners: Some(template::shared_settings(&self.settings)),
+            ..builder.into()
+        }
     }
 
     /// Checks and prepares the node's directory. Returns the node's certificates.
@@ -389,7 +396,7 @@ impl NodeFile {
     /// Returns the request that registers the first join token, which only the first node of a new cluster has.
     fn first_token_request(&self) -> Option<Request> {
         let bytes = fs::read(self.path.with_file_name(FIRST_TOKEN_FILE)).ok()?;
-        Some(Request::of_encoded(bytes.into()))
+        Some(Request::from_encoded(bytes.into()))
     }
 }
 
@@ -516,7 +523,7 @@ async fn cache_lineage_when_durable(receiver: oneshot::Receiver<Lineage>, file: 
 /// Sends the request that `init` has stored at `token_path` until it succeeds, and then deletes that file.
 async fn register_first_token(handle: Handle, request: Request, token_path: PathBuf) {
     while let Some(reply) = handle.request(Caller::Operator, request.clone()).await {
-        let response = reply.node_answer::<EnrollmentResponse>();
+        let response = reply.decode_node_reply::<EnrollmentResponse>();
         if response == Some(EnrollmentResponse::Refused(JoinRefusal::FeatureLevel)) {
             // Tokens need a higher feature level. An earlier process of this node bootstrapped the cluster, but ended before it
             // could raise the level.

@@ -333,7 +333,9 @@ impl NodeFolder {
         }
         // Only a certificate that an interrupted `init` has left may be overwritten: not a link, and none that another tool
         // has generated.
-        if authority_dir.join("ca.pem").is_symlink() || Authority::is_foreign(&authority_dir.join("ca.pem")) {
+        if authority_dir.join("ca.pem").is_symlink()
+            || Authority::has_foreign_content(&authority_dir.join("ca.pem"))
+        {
             return Err(self.occupied_error(format!(
                 "has {AUTHORITY_DIR}/ca.pem, but no ca.key next to it: add it, or move the certificate away"
             )));

@@ -158,7 +158,7 @@ async fn check_ready(node: &Handle) -> Result<(), String> {
 async fn request_health(node: &Handle) -> Result<Health, String> {
     match timeout(HEALTH_TIMEOUT, node.request(Caller::Operator, NodeRequest::Health.into())).await {
         Ok(reply) => {
-            reply.as_ref().and_then(Health::of_reply).ok_or_else(|| "the node has stopped".to_owned())
+            reply.as_ref().and_then(Health::from_reply).ok_or_else(|| "the node has stopped".to_owned())
         }
         Err(_) => Err(format!("the node has not answered for {} s", HEALTH_TIMEOUT.as_secs())),
     }

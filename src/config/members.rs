@@ -77,7 +77,7 @@ impl NodeFile {
             && listening != advertised
             && self.runnable.data_dir.exists()
         {
-            client.reach_locally(LocalAddress { node: self.settings.node_id, advertised, listening });
+            client.set_local_address(LocalAddress { node: self.settings.node_id, advertised, listening });
         }
     }
 

@@ -51,8 +51,11 @@ pub(super) fn config_without_gossip(
     force_bootstrap: bool,
 ) -> Config {
     // With a DNS cache time of zero, a node bootstraps without first connecting to its own address.
-    let address_cache_time =
-        if force_bootstrap { Duration::ZERO } else { Limits::cache_time_of(&runnable.advertise_address) };
+    let address_cache_time = if force_bootstrap {
+        Duration::ZERO
+    } else {
+        Limits::address_cache_time_for(&runnable.advertise_address)
+    };
     Config {
         id: settings.node_id,
         address: runnable.advertise_address.clone(),

@@ -448,7 +448,9 @@ fn node_settings(more: &str) -> NodeSettings {
 #[test]
 fn file_and_code_have_the_same_defaults_except_for_the_budget_and_the_recorder() {
     let compared = |settings: NodeSettings| {
-        let NodeSettings { config, bind, connections, recorder, index_bytes, options, .. } = settings;
+        let NodeSettings {
+            config, bind, connection_limits: connections, recorder, index_bytes, options, ..
+        } = settings;
         format!("{:#?}", (config, bind, connections, recorder, index_bytes, options.scrub_rate))
     };
     let config = RaftConfig { partitioning: Some(Default::default()), ..RaftConfig::default() };

@@ -40,7 +40,7 @@ pub(crate) struct EventLoop<N: ?Sized, C, T, W> {
     /// Queue of the callers' requests. It also has the transport's inputs, unless they have a separate queue.
     inbox: mpsc::Receiver<Inbound>,
     /// The separate queue of the transport's inputs, which has priority over the inbox. If there is none, this one is closed.
-    pub(crate) inputs: mpsc::Receiver<Inbound>,
+    pub(crate) transport_inputs: mpsc::Receiver<Inbound>,
     clock: C,
     /// The time at which the latest drain began, or the latest input was handled. It saves a clock reading for each output.
     cached_now: Instant,
@@ -93,7 +93,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
             transport,
             workers,
             inbox,
-            inputs: closed_queue,
+            transport_inputs: closed_queue,
             cached_now: clock.now(),
             callers: Callers::new(clock.now()),
             clock,
@@ -106,7 +106,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
 
     /// Sets the source of the vitals that depend on the node's directory and transport.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn describe_host(&mut self, describe: super::callers::DescribeHost) {
+    pub(crate) fn set_host_describer(&mut self, describe: super::callers::DescribeHost) {
         self.callers.host_describer = Some(describe);
     }
 
@@ -170,7 +170,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
             tokio::select! {
                 biased;
                 result = self.workers.next_result() => self.handle_worker_result(result)?,
-                inbound = next_inbound(&mut self.inputs, &mut self.inbox) => {
+                inbound = next_inbound(&mut self.transport_inputs, &mut self.inbox) => {
                     let Some(inbound) = inbound else { break };
                     self.handle_inbound_batch(inbound)?;
                 }
@@ -185,12 +185,12 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     /// Passes `first` and the inputs queued after it to the node, up to [`INPUTS_PER_DRAIN`] in all.
     fn handle_inbound_batch(&mut self, first: Inbound) -> Result<(), DriverError> {
         // Peers get at most half of a batch, so that they cannot starve callers.
-        let mut peer_input_budget = self.inputs.len().min(INPUTS_PER_DRAIN / 2);
+        let mut peer_input_budget = self.transport_inputs.len().min(INPUTS_PER_DRAIN / 2);
         self.handle_inbound(first)?;
         for _ in 1..INPUTS_PER_DRAIN {
             let queued = if peer_input_budget > 0 {
                 peer_input_budget -= 1;
-                self.inputs.try_recv().or_else(|_| self.inbox.try_recv())
+                self.transport_inputs.try_recv().or_else(|_| self.inbox.try_recv())
             } else {
                 self.inbox.try_recv()
             };

@@ -28,7 +28,7 @@ pub(crate) struct ExpiryGuard {
 
 impl Expiries {
     /// Registers the certificate of a new connection.
-    pub(crate) fn add(&self, expires_unix_seconds: u64, holder: Principal) -> ExpiryGuard {
+    pub(crate) fn register(&self, expires_unix_seconds: u64, holder: Principal) -> ExpiryGuard {
         let certificate = Certificate { expires_unix_seconds, holder };
         *lock(&self.connection_counts).entry(certificate).or_default() += 1;
         ExpiryGuard { expiries: self.clone(), certificate }
@@ -37,7 +37,7 @@ impl Expiries {
     /// Returns the holder's name and the expiry, in Unix seconds, of the certificate that expires first.
     ///
     /// The pair is the value of [`Vitals::caller_expires`](crate::node::Vitals::caller_expires).
-    pub(crate) fn first(&self) -> Option<(String, u64)> {
+    pub(crate) fn earliest(&self) -> Option<(String, u64)> {
         let connection_counts = lock(&self.connection_counts);
         let earliest = connection_counts.keys().next()?;
         Some((earliest.holder.to_string(), earliest.expires_unix_seconds))

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::audit::{AuditLog, Source};
+use super::audit::{AuditLog, RequestSource};
 use crate::application::access::Sender;
 use crate::base::primitives::lock;
 use crate::node::{Caller, Input, Rejection, Reply, Request};
@@ -45,7 +45,7 @@ pub enum Inbound {
 pub struct Handle {
     inbox: mpsc::Sender<Inbound>,
     /// Queue for the transport's inputs. It is the inbox unless `separate_inputs` was called.
-    inputs: mpsc::Sender<Inbound>,
+    transport_inputs: mpsc::Sender<Inbound>,
     /// One permit for each caller that may wait for a slot in the queue.
     caller_permits: Arc<Semaphore>,
     /// The last sender that was announced in the inbox. The node attributes each request to the last announced sender.
@@ -66,7 +66,7 @@ pub struct Handle {
 pub fn inbox() -> (Handle, mpsc::Receiver<Inbound>) {
     let (queue_sender, queue_receiver) = mpsc::channel(INBOX_CAPACITY);
     let handle = Handle {
-        inputs: queue_sender.clone(),
+        transport_inputs: queue_sender.clone(),
         inbox: queue_sender,
         caller_permits: Arc::new(Semaphore::new(WAITING_CALLERS_MAX)),
         announced_sender: Arc::default(),
@@ -86,13 +86,13 @@ impl Handle {
     #[must_use]
     pub fn separate_inputs(&mut self) -> mpsc::Receiver<Inbound> {
         let (queue_sender, queue_receiver) = mpsc::channel(INBOX_CAPACITY);
-        self.inputs = queue_sender;
+        self.transport_inputs = queue_sender;
         queue_receiver
     }
 
     /// Sends an input to the node, and waits while the queue is full. Does nothing if the node has stopped.
     pub async fn input(&self, input: Input) {
-        let _ = self.inputs.send(Inbound::Input(input)).await;
+        let _ = self.transport_inputs.send(Inbound::Input(input)).await;
     }
 
     /// Like [`input`](Handle::input), for a peer's message to node `local_id`. Announces its `lineage` if that has changed.
@@ -106,7 +106,7 @@ impl Handle {
         message: Input,
     ) {
         // One slot is for the message, and one for the announcement of its lineage.
-        let Ok(mut slots) = self.inputs.reserve_many(2).await else { return };
+        let Ok(mut slots) = self.transport_inputs.reserve_many(2).await else { return };
         let mut send = |input| slots.next().expect("two slots are reserved").send(Inbound::Input(input));
         // The lock keeps other messages from coming between an announcement and its message.
         let mut announced_lineage = lock(&self.announced_lineage);
@@ -139,15 +139,15 @@ impl Handle {
     }
 
     /// Returns the origin under which the audit log records the requests of this sender.
-    pub(crate) fn source(&self, sender: Sender, address: Option<SocketAddr>) -> Arc<Source> {
-        Arc::new(Source { audit: Arc::clone(&self.audit), sender, address })
+    pub(crate) fn source(&self, sender: Sender, address: Option<SocketAddr>) -> Arc<RequestSource> {
+        Arc::new(RequestSource { audit: Arc::clone(&self.audit), sender, address })
     }
 
     /// Like [`submit_as`](Handle::submit_as), but rejects a write if the node has stopped, so that its outcome is known.
     #[cfg(feature = "quic-base")]
     pub(crate) async fn submit_or_reject(
         &self,
-        source: &Arc<Source>,
+        source: &Arc<RequestSource>,
         request: Request,
         reply_to: impl FnOnce(Reply) + Send + 'static,
     ) {
@@ -159,11 +159,11 @@ impl Handle {
     /// Queues a request, and passes its reply through the audit log. Returns the unsent request if the node has stopped.
     async fn enqueue_audited(
         &self,
-        source: &Arc<Source>,
+        source: &Arc<RequestSource>,
         request: Request,
         reply_to: impl FnOnce(Reply) + Send + 'static,
     ) -> Option<Inbound> {
-        let mut audited_request = source.begin(&request);
+        let mut audited_request = source.begin_audit(&request);
         if let Some((lookup_request, topic_names)) = audited_request.prepare_topic_lookup(&request) {
             let store_names: ReplyTo = Box::new(move |reply| topic_names.on_reply(&reply));
             // The lookup is the driver's own request, so it is neither audited nor sent under the caller's name.

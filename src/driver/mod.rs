@@ -156,7 +156,7 @@ where
     /// Adds the queue for peer traffic from [`Handle::separate_inputs`], which the driver reads before the queue of requests.
     #[must_use]
     pub fn with_inputs(mut self, inputs: mpsc::Receiver<Inbound>) -> Driver<S, C, T, D, O> {
-        self.event_loop.inputs = inputs;
+        self.event_loop.transport_inputs = inputs;
         self
     }
 

@@ -50,7 +50,7 @@ impl StateMachine for StandIn {
     /// Returns an empty job if the recorded query ran in the background, on a frozen copy of the state. The replay receives
     /// the real answer as an input.
     fn freeze_query(&self, _context: &QueryContext, _query: &[u8]) -> Option<Frozen> {
-        self.0.is_frozen_query().then(|| self.freeze())
+        self.0.take_frozen_query().then(|| self.freeze())
     }
 
     fn next_deadline(&self) -> Option<Duration> {
@@ -60,7 +60,7 @@ impl StateMachine for StandIn {
     /// Returns an empty key prefix if the recorded query waited for a change. The real prefix is not needed, because the
     /// recording lists the queries that each change has woken.
     fn waits_for(&self, _query: &[u8]) -> Option<Bytes> {
-        self.0.is_waiting_query().then(Bytes::new)
+        self.0.take_waiting_query().then(Bytes::new)
     }
 
     /// Returns the initial state of the recorded state machine.

@@ -310,7 +310,7 @@ impl Formation {
     }
 
     /// Keeps a fresh node from bootstrapping a cluster, unless `bootstrap_policy` is unrestricted.
-    pub(crate) fn restricted_to(self, bootstrap_policy: Founding) -> Formation {
+    pub(crate) fn with_bootstrap_policy(self, bootstrap_policy: Founding) -> Formation {
         Formation { may_pledge: bootstrap_policy == Founding::Unrestricted, ..self }
     }
 
@@ -364,7 +364,7 @@ impl Formation {
 
     /// Lets pauses of the process restart the wait for an existing cluster. This is not the default, because a caller that skips
     /// the wait with one jump in time would look paused.
-    pub(crate) fn detect_pauses(&mut self) {
+    pub(crate) fn enable_pause_detection(&mut self) {
         self.pauses_left = PAUSES_MAX;
     }
 

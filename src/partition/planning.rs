@@ -100,7 +100,7 @@ pub fn rebalance(metadata: &Metadata, nodes: &[PlanNode]) -> Result<Plan, PlanEr
         let shrinks_below_factor =
             new_replica_count < change.from.len() && new_replica_count < replication_factor;
         let worsens_rack_spread =
-            racks.crowding(&change.to).is_some() && racks.crowding(&change.from).is_none();
+            racks.find_crowded_rack(&change.to).is_some() && racks.find_crowded_rack(&change.from).is_none();
         !is_below_min_isr && !shrinks_below_factor && !worsens_rack_spread
     });
     Ok(plan)

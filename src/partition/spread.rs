@@ -18,7 +18,7 @@ pub(crate) struct Racks<'a> {
 
 /// A rack that holds more replicas of a partition than it has to.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct Crowding<'a> {
+pub(crate) struct CrowdedRack<'a> {
     pub(crate) rack: &'a str,
     /// Number of the partition's replicas in the rack.
     pub(crate) replicas: usize,
@@ -43,17 +43,17 @@ impl<'a> Racks<'a> {
         let in_sync_count = partition.in_sync.len();
         in_sync_count < partition.replicas.len()
             || in_sync_count < usize::from(replication_factor)
-            || self.crowding(partition.original_replicas()).is_some()
+            || self.find_crowded_rack(partition.original_replicas()).is_some()
     }
 
     /// Returns the rack with the most of these replicas, if one of them could move to a rack that has at least two fewer.
-    pub(crate) fn crowding(&self, replicas: &[NodeId]) -> Option<Crowding<'a>> {
+    pub(crate) fn find_crowded_rack(&self, replicas: &[NodeId]) -> Option<CrowdedRack<'a>> {
         let replica_nodes = || replicas.iter().filter_map(|id| self.metadata.node(*id));
         let replica_nodes_in =
             |rack: Option<&'a str>| replica_nodes().filter(move |node| node.rack.as_deref() == rack);
         let fullest_rack = replica_nodes()
             .filter_map(|node| node.rack.as_deref())
-            .map(|rack| Crowding { rack, replicas: replica_nodes_in(Some(rack)).count() })
+            .map(|rack| CrowdedRack { rack, replicas: replica_nodes_in(Some(rack)).count() })
             .max_by_key(|candidate| candidate.replicas)?;
         if fullest_rack.replicas < IMBALANCE_MIN {
             return None;

@@ -17,7 +17,7 @@ use crate::base::id::{Offset, PartitionId};
 use crate::base::sorted_map::SortedMap;
 
 /// Default rate limit of the scrub, in bytes per second.
-pub(crate) const SCRUB_RATE: u64 = 8 * 1024 * 1024;
+pub(crate) const DEFAULT_SCRUB_RATE: u64 = 8 * 1024 * 1024;
 
 /// A maintenance task for a store. A store answers a task that it does not support with [`UpkeepResult::Declined`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -108,9 +108,9 @@ pub struct Scrubbed {
 
 /// Disjoint offset ranges in the logs of partitions, stored as a map from `(partition, start)` to the exclusive end.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Ranges(SortedMap<(PartitionId, Offset), Offset>);
+pub(crate) struct OffsetRanges(SortedMap<(PartitionId, Offset), Offset>);
 
-impl Ranges {
+impl OffsetRanges {
     /// Adds a range, which replaces the overlapping parts of existing ranges. Adjacent ranges are not merged.
     pub(crate) fn insert(&mut self, partition: PartitionId, offsets: Range<Offset>) {
         self.remove(partition, offsets.clone());
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn removal_splits_ranges_and_leaves_other_partitions_alone() {
         let [first, second] = [0, 1].map(|number| PartitionId { topic: TopicId::new(1), number });
-        let mut ranges = Ranges::default();
+        let mut ranges = OffsetRanges::default();
         let between = |start, end| Offset::new(start)..Offset::new(end);
         for (partition, start, end) in [(first, 0, 10), (second, 0, 4), (second, 4, 6), (second, 6, 20)] {
             ranges.insert(partition, between(start, end));

@@ -135,9 +135,11 @@ pub(crate) use self::{
     client::expectations::LocalAddress,
     connection::socket::bind as bind_socket,
     join::{Setting, inspection::Inspection},
-    node::{boxed::OnEvent, embedded::Embedded, ignored},
+    node::{boxed::EventCallback, embedded::Application, ignored},
     tls::authority::generate_key,
-    tls::credentials::{certificates_in_pem, read_pem, read_without_keys, unreadable, unwritable},
+    tls::credentials::{
+        certificates_in_pem, read_pem, read_without_keys, unreadable_file_error, unwritable_file_error,
+    },
     tls::files::{Visibility, write_file},
 };
 

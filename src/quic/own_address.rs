@@ -83,7 +83,7 @@ pub(crate) fn derive<'a>(
 
 /// Returns whether every address of a name leads to the socket on the wildcard `bind_address`. This blocks for a DNS lookup.
 #[cfg(feature = "config-base")]
-pub(crate) fn is_own(name: &PeerName, bind_address: SocketAddr) -> bool {
+pub(crate) fn leads_to_own_socket(name: &PeerName, bind_address: SocketAddr) -> bool {
     // The route to an address of this host has that same address as its source.
     let is_on_this_host =
         |address: &SocketAddr| address.ip().is_loopback() || route_source_ip(*address) == Some(address.ip());

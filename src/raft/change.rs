@@ -74,7 +74,7 @@ impl Raft {
     }
 
     /// Returns whether a change may begin: none is pending, and an entry of the current term is committed.
-    pub(crate) fn may_change(&self) -> bool {
+    pub(crate) fn can_change_membership(&self) -> bool {
         !self.raw.raft.has_pending_conf() && self.raw.raft.commit_to_current_term()
     }
 
@@ -85,7 +85,7 @@ impl Raft {
     /// Fails if the change is invalid, if another change is in progress, or if no entry of the current term is
     /// committed yet.
     pub fn check_change(&self, change: &Change) -> Result<Membership, ChangeError> {
-        if !self.may_change() {
+        if !self.can_change_membership() {
             return Err(ChangeError::UnderWay);
         }
         self.membership().after(change, Term::new(self.raw.raft.term))

@@ -37,7 +37,7 @@ impl CommittedEntries {
     }
 
     /// Takes the next entries, up to about `bytes_max` bytes. Returns `None` at the end.
-    pub(crate) fn take(&mut self, bytes_max: usize) -> Option<Vec<Entry>> {
+    pub(crate) fn next_batch(&mut self, bytes_max: usize) -> Option<Vec<Entry>> {
         let entries = self.log.read(self.next_index, self.last_index, BATCH_ENTRIES_MAX, bytes_max);
         let last_entry = entries.last()?;
         self.next_index = last_entry.at.index.next();

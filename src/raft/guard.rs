@@ -146,7 +146,7 @@ pub(super) fn admit(recipient: &Recipient<'_>, from: NodeId, message: &Message) 
 }
 
 /// Returns whether `message` is an append or a heartbeat that a correct leader could send, whatever this node's state.
-pub(crate) fn is_well_formed(message: &Message) -> bool {
+pub(crate) fn is_well_formed_leader_message(message: &Message) -> bool {
     let is_body_valid = if let Body::Append { previous, entries, .. } = &message.body {
         check_entry_sequence(message.term, *previous, entries).is_ok()
     } else if let Body::Heartbeat { context, .. } = &message.body {

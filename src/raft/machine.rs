@@ -219,7 +219,7 @@ impl Raft {
     }
 
     /// Returns a cheap copy of the committed entries after `index`, unless the log lacks some of them.
-    pub(crate) fn committed_after(&self, index: LogIndex) -> Option<CommittedEntries> {
+    pub(crate) fn committed_entries_after(&self, index: LogIndex) -> Option<CommittedEntries> {
         CommittedEntries::after(self.raw.store(), index, self.indexes().commit)
     }
 
@@ -483,7 +483,7 @@ impl Raft {
 
     /// Makes a new promise not to vote. Must be called after a restart, because a promise that the previous process
     /// made may not have expired yet.
-    pub(crate) fn keep_earlier_promises(&mut self) {
+    pub(crate) fn renew_promise_after_restart(&mut self) {
         self.promise.renew(self.now);
     }
 }

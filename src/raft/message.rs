@@ -193,7 +193,7 @@ impl Message {
     }
 
     /// Estimates the encoded length of the entries, in bytes. All other content is short.
-    pub(crate) fn entries_bytes(&self) -> usize {
+    pub(crate) fn estimated_entries_bytes(&self) -> usize {
         let Body::Append { entries, .. } = &self.body else { return 0 };
         entries.iter().map(|entry| entry.length() + ENTRY_HEADER_BYTES_MAX).sum()
     }

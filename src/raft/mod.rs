@@ -78,7 +78,7 @@ pub(crate) use self::committed::CommittedEntries;
 pub use self::election::TICK;
 pub use self::flow::{Flow, FlowError};
 pub use self::guard::Refusal;
-pub(crate) use self::guard::is_well_formed;
+pub(crate) use self::guard::is_well_formed_leader_message;
 pub use self::image::Image;
 pub use self::io::{Decline, Indexes, Input, Output, Persist, Proposal, ReadyNumber, Role, SoftState};
 pub use self::log::BIRTH;

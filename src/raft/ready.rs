@@ -158,8 +158,8 @@ impl Raft {
         }
     }
 
-    /// Stops [`Output::Commit`]. The caller reads the entries with [`Raft::applicable_after`] when it is ready for them.
-    pub(crate) fn enable_caller_reads(&mut self) {
+    /// Stops [`Output::Commit`]. The caller reads the entries with [`Raft::applicable_entries_after`] when it is ready for them.
+    pub(crate) fn disable_commit_outputs(&mut self) {
         self.caller_reads_entries = true;
         self.committed_queue.clear();
     }
@@ -172,7 +172,7 @@ impl Raft {
     /// Returns up to `entries_max` [applicable](Self::applicable_index) entries after `index`.
     ///
     /// They have at most `bytes_max` bytes, unless the first one alone is larger.
-    pub(crate) fn applicable_after(
+    pub(crate) fn applicable_entries_after(
         &self,
         index: LogIndex,
         entries_max: usize,
@@ -189,7 +189,7 @@ impl Raft {
     }
 
     /// Resets the apply work at the start of a step.
-    pub(crate) fn begin_turn(&mut self) {
+    pub(crate) fn reset_apply_work(&mut self) {
         self.apply_work_in_step = 0;
     }
 

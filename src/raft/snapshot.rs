@@ -80,7 +80,7 @@ impl Raft {
     }
 
     /// Commits the log up to the position of a snapshot from the leader. The log must contain that position.
-    pub(crate) fn commit_snapshot(&mut self, position: Position) {
+    pub(crate) fn commit_to_snapshot(&mut self, position: Position) {
         self.raw.raft.raft_log.commit_to(position.index.value());
     }
 
@@ -88,7 +88,7 @@ impl Raft {
     ///
     /// Only a leader may do so, because it has every entry that was committed in an earlier term (Raft §5.4). A
     /// follower's entry at that index may differ.
-    pub(crate) fn restore_commit(&mut self, index: LogIndex) {
+    pub(crate) fn commit_previously_applied(&mut self, index: LogIndex) {
         let raft = &mut self.raw.raft;
         // raft-rs reports term 0 for an index outside its log.
         let is_of_earlier_term =

@@ -106,7 +106,7 @@ fn only_a_leader_restores_a_commit_index_and_only_at_an_inherited_entry() {
         if !is_leader {
             raft.handle(Instant::ORIGIN, Input::StepDown);
         }
-        raft.restore_commit(LogIndex::new(index));
+        raft.commit_previously_applied(LogIndex::new(index));
         assert_eq!(raft.indexes().commit.value(), commit, "leader: {is_leader}, index {index}");
     }
 }
@@ -170,7 +170,7 @@ fn only_appends_and_heartbeats_count_as_messages_of_a_leader() {
         Body::HeartbeatResponse { commit, context },
     ];
     assert_eq!(
-        bodies.map(|body| is_well_formed(&Message { to: node(1), term: TERM, body })),
+        bodies.map(|body| is_well_formed_leader_message(&Message { to: node(1), term: TERM, body })),
         [true, true, false]
     );
 }
@@ -271,7 +271,7 @@ fn postponed_entries_leave_room_in_the_next_step() {
     let mut raft = follower(2, LogIndex::new(2));
     let Some(Output::Commit(entries)) = drain(&mut raft).pop() else { panic!("entry 2 is committed") };
     raft.postpone(core::iter::repeat_n(entries[0].clone(), 10_000));
-    raft.begin_turn();
+    raft.reset_apply_work();
     assert_matches!(raft.poll(), Some(Output::Commit(_)));
     raft.record_apply_work(1);
     assert!(!raft.is_step_full());

@@ -264,7 +264,7 @@ impl SystemFolder {
     ///
     /// Fails if the limit of open files is so low that it would wait for ever.
     #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
-    pub(crate) fn begin_service(&self) -> Result<(), StorageError> {
+    pub(crate) fn enable_descriptor_wait(&self) -> Result<(), StorageError> {
         /// Number of descriptors that a running node needs in addition to those that it has opened at startup.
         const SPARE_DESCRIPTORS: usize = 8;
         // This probes the limit: the descriptors are open at the same time, and are then closed again.

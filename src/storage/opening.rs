@@ -26,7 +26,7 @@ pub fn open(
     // The salt makes record checksums unpredictable. `RandomState` has random keys, so any hash is a random number.
     let random_salt = std::hash::RandomState::new().hash_one(());
     let storage_and_state = open_folder(&folder, owner, random_salt)?;
-    folder.begin_service()?;
+    folder.enable_descriptor_wait()?;
     Ok(storage_and_state)
 }
 

@@ -12,7 +12,7 @@
 use core::ops::Bound;
 
 use super::member::{NO_METADATA_VERSION, Record};
-use super::message::{METADATA_INLINE_MAX, METADATA_MAX, hash_of};
+use super::message::{METADATA_INLINE_MAX, METADATA_MAX, hash_metadata};
 use super::state::{CachedMetadata, Fetch, MetadataCache, Purpose};
 use super::{Answer, Event, Question, Swim};
 use crate::base::id::NodeId;
@@ -79,7 +79,7 @@ impl Swim {
             // The content is unchanged.
             cached.boot = boot;
             cached.version = version.max(cached_version);
-        } else if hash_of(inline_bytes) == hash && version >= cached_version {
+        } else if hash_metadata(inline_bytes) == hash && version >= cached_version {
             let cached = CachedMetadata { bytes: inline_bytes.to_vec(), hash, boot, version };
             self.metadata_cache.by_member.insert(id, cached);
         } else {
@@ -138,7 +138,7 @@ impl Swim {
         let id = fetch.owner;
         let Some(index) = self.table.find(id) else { return };
         let record = self.table.record(index);
-        let hash = hash_of(&bytes);
+        let hash = hash_metadata(&bytes);
         let matches_record = record.metadata_version == version && record.metadata_hash == hash;
         let is_newer_than_cached =
             record.boot == fetch.boot && version > self.metadata_cache.version(id, record.boot);

@@ -103,7 +103,7 @@ pub use self::io::{
 };
 pub use self::member::{Record, State};
 #[cfg(test)]
-pub(crate) use self::message::hash_of;
+pub(crate) use self::message::hash_metadata;
 pub use self::message::{Kind, METADATA_INLINE_MAX, METADATA_MAX, Malformed, VERSION};
 pub use self::stats::Stats;
 pub use crate::base::time::WallSeconds;

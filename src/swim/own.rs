@@ -26,7 +26,7 @@ use core::time::Duration;
 use super::config::{Config, IdConflictPolicy};
 use super::epoch::Epoch;
 use super::member::{NO_METADATA_VERSION, Record, State, is_same_address};
-use super::message::{Body, Kind, METADATA_MAX, NO_SEQUENCE, hash_of};
+use super::message::{Body, Kind, METADATA_MAX, NO_SEQUENCE, hash_metadata};
 use super::send::FirstItem;
 use super::state::{DuplicateProcess, LocalMember, Purpose, RelativeStart};
 use super::table::MemberIndex;
@@ -69,7 +69,7 @@ impl LocalMember {
             boot: config.boot,
             zone: config.zone,
             metadata_version: if has_metadata { 1 } else { NO_METADATA_VERSION },
-            metadata_hash: if has_metadata { hash_of(&config.metadata) } else { 0 },
+            metadata_hash: if has_metadata { hash_metadata(&config.metadata) } else { 0 },
         };
         LocalMember {
             record,
@@ -291,7 +291,7 @@ impl Swim {
         }
         let record = &mut self.own.record;
         record.metadata_version = record.metadata_version.saturating_add(1);
-        record.metadata_hash = hash_of(&metadata);
+        record.metadata_hash = hash_metadata(&metadata);
         self.config.metadata = metadata;
         self.publish_changed_record();
     }

@@ -68,7 +68,7 @@ impl Process {
             open_socket,
             options: StartOptions { first_election_timeout, ..StartOptions::default() },
             // Without settings to share, the node would serve no join requests.
-            shared: Some(SharedSettings::default()),
+            settings_for_joiners: Some(SharedSettings::default()),
             ..builder.into()
         };
         let operator_source =
@@ -93,7 +93,7 @@ impl Process {
     /// Describes why the node is not ready. Fails if it has stopped.
     pub(super) async fn not_ready_reason(&self) -> Result<Option<String>, RaftNodeError> {
         let reply = self.control.handle.request(Caller::Operator, NodeRequest::Health.into()).await;
-        match reply.as_ref().and_then(Health::of_reply) {
+        match reply.as_ref().and_then(Health::from_reply) {
             Some(Health { ready: Err(reason), .. }) => Ok(Some(reason.to_string())),
             Some(_) => Ok(self.partitions_not_ready_reason().await),
             None if self.is_running() => Ok(Some("it does not answer".to_owned())),

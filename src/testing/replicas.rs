@@ -75,10 +75,10 @@ impl Replicas {
 
 impl Checker {
     fn add_report(&mut self, report: Report) {
-        if report.fingerprint.has_answers() {
+        if report.fingerprint.has_answers_hash() {
             self.compare(HashKind::AnswersAfter(report.fingerprint.after), report);
         }
-        if report.fingerprint.has_state() {
+        if report.fingerprint.has_state_hash() {
             self.compare(HashKind::State, report);
         }
     }
@@ -92,10 +92,10 @@ impl Checker {
             *first_report = report;
         }
         let difference = match kind {
-            HashKind::AnswersAfter(after) if fingerprint.has_other_answers(&first_report.fingerprint) => {
+            HashKind::AnswersAfter(after) if fingerprint.answers_differ_from(&first_report.fingerprint) => {
                 Some(format!("other answers between index {after} and {}", fingerprint.until))
             }
-            HashKind::State if fingerprint.has_other_state(&first_report.fingerprint) => {
+            HashKind::State if fingerprint.state_differs_from(&first_report.fingerprint) => {
                 Some(format!("another state at index {}", fingerprint.until))
             }
             HashKind::AnswersAfter(_) | HashKind::State => None,

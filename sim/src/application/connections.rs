@@ -27,7 +27,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::journal::program_lane;
 use super::messages::{Envelope, Messages, Payload};
 use super::settings::ip_address;
-use crate::kit::faults::Cut;
+use crate::kit::faults::CrashMode;
 use crate::kit::runtime::choice::below;
 
 /// Bytes that a socket can send before its peer has read them.
@@ -282,11 +282,11 @@ impl Connections {
 
     /// Closes the sockets and listeners of a host whose process has ended.
     ///
-    /// If only the process ends ([`Cut::Killed`]), this closes them in the order of their creation, because tokio drops tasks in
+    /// If only the process ends ([`CrashMode::Killed`]), this closes them in the order of their creation, because tokio drops tasks in
     /// an order that no seed controls. Every other `cut` is a power loss, after which they vanish without sending anything.
-    pub(super) fn end_process(&self, host: u64, cut: Cut) {
+    pub(super) fn end_process(&self, host: u64, cut: CrashMode) {
         let mut table = lock(&self.table);
-        if cut == Cut::Killed {
+        if cut == CrashMode::Killed {
             let ids = table.listeners.keys().chain(table.sockets.keys()).filter(|id| id.host == host);
             for id in Vec::from_iter(ids.copied()) {
                 self.close_in_table(&mut table, id);

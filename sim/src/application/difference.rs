@@ -53,8 +53,8 @@ pub(super) fn describe(run_a: &Outcome, run_b: &Outcome, has_seeded_std: bool) -
 fn describe_events(run_a: &Outcome, run_b: &Outcome, at_ms: u64) -> Vec<String> {
     let from_micros = at_ms * 1000;
     let to_micros = from_micros + 1000;
-    let events_a = run_a.timeline.lines(from_micros, to_micros);
-    let events_b = run_b.timeline.lines(from_micros, to_micros);
+    let events_a = run_a.timeline.format_events(from_micros, to_micros);
+    let events_b = run_b.timeline.format_events(from_micros, to_micros);
     let common_event_count = events_a.iter().zip(&events_b).take_while(|(left, right)| left == right).count();
     let event_a = events_a.get(common_event_count);
     let event_b = events_b.get(common_event_count);

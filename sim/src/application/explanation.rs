@@ -8,7 +8,7 @@ use super::journal::{Cause, Outcome};
 use super::plan::Plan;
 use super::run::Runner;
 use crate::kit::faults::Window;
-use crate::kit::search::shrink::shrink_any;
+use crate::kit::search::shrink::shrink_sequentially;
 
 /// Number of runs that measure how often a nondeterministic failure repeats, including the first.
 pub(super) const DETERMINISM_RUNS: u64 = 10;
@@ -112,7 +112,7 @@ fn shrink(runner: &Runner, original: &Outcome, attempts_per_plan: u64) -> Option
     let affordable_plan_count = budget_ms / attempts_per_plan / until_ms;
     let plans_max = affordable_plan_count.clamp(PLANS_MIN, PLANS_MAX);
     // The shrinker can carry a description of the violation. It is `()` here, because the whole run is kept instead.
-    shrink_any(&original.plan, (), plans_max, &|plan: &Plan| {
+    shrink_sequentially(&original.plan, (), plans_max, &|plan: &Plan| {
         reproduce(plan).map(|last_fault_at| ((), last_fault_at))
     });
     smallest_failing_run.take()

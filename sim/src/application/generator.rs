@@ -29,7 +29,7 @@ use rivven_cluster::rng::Stream;
 
 use super::plan::{PRIMARY_KINDS, Plan, SECONDARY_KINDS};
 use super::schedule::PAUSE_DELAY_MAX_MS;
-use crate::kit::faults::bursts::{self, collide};
+use crate::kit::faults::bursts::{self, windows_conflict};
 use crate::kit::faults::{Fault, FaultKind, Window, WorldKind};
 use crate::kit::runtime::choice::pick;
 
@@ -313,7 +313,7 @@ impl FaultGenerator {
 
     fn add_short_fault(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
         self.next_short_fault_at = now + self.rng.between(SHORT_INTERVAL_MIN_MS, self.short_interval_max);
-        let secondary_kinds = fault_sampler(targets).kinds(|kind| SECONDARY_KINDS.contains(&kind));
+        let secondary_kinds = fault_sampler(targets).burst_kinds(|kind| SECONDARY_KINDS.contains(&kind));
         let kinds = if self.rng.chance(2, 3) { &PRIMARY_KINDS[..] } else { &secondary_kinds };
         // Only few steps of a file update are unsafe to interrupt, so a program with files needs many crashes. They get the
         // shortest lengths, so that more of them fit into the period.
@@ -382,7 +382,7 @@ impl FaultGenerator {
             // `DiskFills` limits only the log of a node, and this host has no node. `FullDisk` fails every write.
             Fault::FullDisk { node: host }
         } else {
-            fault_sampler(targets).draw(&mut self.rng, kind, host)
+            fault_sampler(targets).draw_fault(&mut self.rng, kind, host)
         }
     }
 
@@ -390,10 +390,13 @@ impl FaultGenerator {
     fn try_add(&mut self, plan: &mut Plan, time_range: Range<u64>, fault: Fault) -> bool {
         let window =
             Window { id: next_window_id(plan), begins: time_range.start, ends: time_range.end, fault };
-        // `collide` rejects any two overlapping isolations, but an outage must isolate several hosts at once.
+        // `windows_conflict` rejects any two overlapping isolations, but an outage must isolate several hosts at once.
         let isolates_another_host =
             |recent: &Window| matches!(recent.fault, Fault::Isolation { .. }) && recent.fault != window.fault;
-        if self.recent_windows.iter().any(|recent| collide(recent, &window) && !isolates_another_host(recent))
+        if self
+            .recent_windows
+            .iter()
+            .any(|recent| windows_conflict(recent, &window) && !isolates_another_host(recent))
         {
             return false;
         }

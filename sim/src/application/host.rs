@@ -28,7 +28,7 @@ use crate::cluster::world::hosts::boxed_disk::with_boxed_disk;
 use crate::cluster::world::hosts::probe::{Inspect, Probe};
 use crate::cluster::world::hosts::site::PORT;
 use crate::cluster::world::identities::node_id;
-use crate::kit::faults::{Cut, FaultKind};
+use crate::kit::faults::{CrashMode, FaultKind};
 use crate::kit::report::Lane;
 
 /// The host of one simulated process. [`World::start`](super::World::start) and [`World::host`](super::World::host) pass
@@ -222,7 +222,7 @@ impl Host {
         }
         let has_disk_fault = hardware.has_disk_fault()
             || hardware.database_may_fail()
-            || lock(&context.site.node_faults).is_on(*id, FaultKind::DiskFills);
+            || lock(&context.site.node_faults).is_active(*id, FaultKind::DiskFills);
         let start_result = self.launch_node(config, state_machine);
         // The start is over, so a later crash must not interrupt its disk operations.
         kernel.complete_disk_operations();
@@ -246,15 +246,16 @@ impl Host {
         // In this simulation, a node has the ID of its host.
         let host = *id;
         let node = *id;
-        let start_count = &hardware.started;
+        let start_count = &hardware.start_count;
         *lock(start_count) += 1;
         // Each start of each node has its own seed, as long as a node starts fewer than 10,000 times.
         let seed = site.seed.child("node", node * 10_000 + *lock(start_count));
         // An earlier node of this process may have left a write to the log in progress. End it as a kill would.
-        hardware.cut_log(Cut::Killed, seed.stream("earlier node", 0));
+        hardware.cut_log(CrashMode::Killed, seed.stream("earlier node", 0));
         let durable_state = site.open_disk(host, node, hardware).map_err(LaunchError::Storage)?;
         lock(&site.checkers).record_feature_level(node, config.limits.feature_level_max);
-        let node_io = site.parts(host, hardware, config, durable_state, seed).map_err(EndpointError::from)?;
+        let node_io =
+            site.bind_node_parts(host, hardware, config, durable_state, seed).map_err(EndpointError::from)?;
         let bind_address = SocketAddr::new(ip_address(host), PORT);
         // The node needs no directory, because `node_io` contains its open disk.
         let unused_data_directory = PathBuf::new();
@@ -272,7 +273,7 @@ impl Host {
             .without_tickets()
             .with_limits(Arc::clone(&context.limits));
         // An offloaded state machine runs on an executor, and `Recorded` checks that the node's task does not call it.
-        state_machine.update(|condition| condition.is_offloaded = is_offloaded);
+        state_machine.update_status(|condition| condition.is_offloaded = is_offloaded);
         {
             let mut state = lock(state);
             state.is_disk_in_use = true;

@@ -24,9 +24,9 @@ use crate::cluster::world::hosts::boxed_disk::with_boxed_disk;
 use crate::cluster::world::hosts::hardware::Hardware;
 use crate::cluster::world::hosts::site::{PORT, Site};
 use crate::cluster::world::identities::credentials;
-use crate::kit::faults::Cut;
+use crate::kit::faults::CrashMode;
 use crate::kit::quic::Network;
-use crate::kit::quic::clock::SimWall;
+use crate::kit::quic::clock::SimWallClock;
 use crate::kit::quic::entropy;
 use crate::kit::trace::Trace;
 
@@ -172,7 +172,7 @@ impl TurmoilCluster {
         let environment = self.shared.open_environment(host, PORT).map_err(EndpointError::from)?;
         let seed = environment.entropy;
         // The end of the earlier process counts as a power loss, which discards all unsynced writes.
-        hardware.cut(Cut::Lost, seed.stream("power loss", 0));
+        hardware.cut(CrashMode::Lost, seed.stream("power loss", 0));
         // The arguments are the IDs of the host and of its node, which are equal.
         let durable_state = site.open_disk(id, id, hardware).map_err(LaunchError::Storage)?;
         let storage = site.disk(id, hardware, &config, seed);
@@ -218,7 +218,7 @@ impl Shared {
             runtime: Arc::new(quinn::TokioRuntime),
             resolver: Arc::new(TurmoilResolver),
             crypto: entropy::provider(),
-            wall: Arc::new(SimWall),
+            wall: Arc::new(SimWallClock),
             entropy: self.site.seed.child("socket", self.socket_count.fetch_add(1, Ordering::Relaxed)),
         })
     }

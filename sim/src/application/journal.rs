@@ -263,7 +263,7 @@ impl Journal {
 
     /// Adds an event of a process to the trace, the timeline and the log.
     pub(super) fn record_event(&self, lane: Lane, kind: Kind, text: &str) {
-        self.update_timeline(|timeline, at| timeline.event(at, lane, kind, text.to_owned()));
+        self.update_timeline(|timeline, at| timeline.add_event(at, lane, kind, text.to_owned()));
         self.add_to_trace(lane, text);
         self.log_event(lane, text.to_owned());
     }
@@ -273,7 +273,7 @@ impl Journal {
     /// `prefix` has the level and the spans of the event. It goes into the timeline and the log, but not into the trace.
     pub(super) fn record_application_event(&self, lane: Lane, prefix: &str, text: &str) {
         let line = format!("{prefix}{text}");
-        self.update_timeline(|timeline, at| timeline.event(at, lane, Kind::Output, line.clone()));
+        self.update_timeline(|timeline, at| timeline.add_event(at, lane, Kind::Output, line.clone()));
         self.add_to_trace(lane, text);
         self.update_tally(|tally| tally.record_situations(text));
         self.log_event(lane, line);
@@ -281,14 +281,14 @@ impl Journal {
 
     /// Adds a `tracing` event of a node to the timeline, and to the log as a [detail](Line::is_detail).
     pub(super) fn record_node_event(&self, lane: Lane, text: &str) {
-        self.update_timeline(|timeline, at| timeline.event(at, lane, Kind::Output, text.to_owned()));
+        self.update_timeline(|timeline, at| timeline.add_event(at, lane, Kind::Output, text.to_owned()));
         self.update_tally(|tally| tally.record_situations(text));
         self.log_detail(lane, text.to_owned());
     }
 
     /// Adds a frequent event to the trace and the timeline, and to the log as a detail.
     pub(super) fn record_detail(&self, lane: Lane, text: &str) {
-        self.update_timeline(|timeline, at| timeline.event(at, lane, Kind::Output, text.to_owned()));
+        self.update_timeline(|timeline, at| timeline.add_event(at, lane, Kind::Output, text.to_owned()));
         self.add_to_trace(lane, text);
         self.log_detail(lane, text.to_owned());
     }
@@ -342,7 +342,7 @@ impl Journal {
         tally.simulated_ms = now;
         for window in started_faults {
             tally.fault_count += 1;
-            if effects.had(window.id) {
+            if effects.had_effect(window.id) {
                 tally.effective_fault_count += 1;
                 // A fault that is still active counts until now.
                 let length_ms = window.ends.min(now) - window.begins;
@@ -413,7 +413,7 @@ impl Journal {
         let outcome = core::mem::replace(&mut state.outcome, placeholder_outcome);
         if let Some(failure) = &outcome.failure {
             // The HTML timeline highlights its last event as the failure.
-            timeline.event(self.now_ns(), state.actor, Kind::Outcome, failure.text.clone());
+            timeline.add_event(self.now_ns(), state.actor, Kind::Outcome, failure.text.clone());
         }
         Some(Outcome { timeline, ended_at: self.now(), ..outcome })
     }

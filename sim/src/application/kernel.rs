@@ -10,7 +10,7 @@ use crate::cluster::storage::block_device::Device;
 use crate::cluster::storage::folder::SimFolder;
 use crate::cluster::world::hosts::hardware::Hardware;
 use crate::cluster::world::hosts::site::Site;
-use crate::kit::faults::Cut;
+use crate::kit::faults::CrashMode;
 
 /// Time in milliseconds for which a host counts as busy after it has sent or stored something.
 const BUSY_TIME_MS: u64 = 2000;
@@ -54,7 +54,7 @@ struct State {
 #[derive(Clone, Copy)]
 pub(super) struct CrashTrigger {
     /// The crash mode, which decides which unsynced writes survive.
-    pub(super) cut: Cut,
+    pub(super) cut: CrashMode,
     /// Whether the countdown starts only when a file is created, truncated, renamed or removed. Otherwise, frequent appends would
     /// attract almost all crashes.
     pub(super) awaits_structural_change: bool,
@@ -130,7 +130,7 @@ impl Kernel {
         let latency_max_ms = match operation {
             DiskOperation::Sync => {
                 // This is `None` unless the host has a `SlowSync` fault.
-                let slow_sync_max_ms = lock(&site.node_faults).extra_sync_time_max(self.id);
+                let slow_sync_max_ms = lock(&site.node_faults).extra_sync_millis_max(self.id);
                 slow_sync_max_ms.unwrap_or(SYNC_LATENCY_MAX_MS)
             }
             DiskOperation::Other => OTHER_LATENCY_MAX_MS,
@@ -149,7 +149,7 @@ impl Kernel {
     /// Counts a change of a file. Returns the crash mode if the process crashes during this change.
     ///
     /// A change `is_structural` if it creates, truncates, renames or removes a file.
-    pub(super) fn record_file_change(&self, is_structural: bool) -> Option<Cut> {
+    pub(super) fn record_file_change(&self, is_structural: bool) -> Option<CrashMode> {
         let mut state = lock(&self.state);
         state.has_changed_files = true;
         let crash_trigger = state.crash_trigger.as_mut()?;

@@ -13,12 +13,12 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::journal::{Cause, Journal, host_of};
 use super::log::format_seconds;
 use crate::cluster::world::hosts::site::Site;
-use crate::kit::faults::{Fate, Host};
+use crate::kit::faults::{Host, NetworkOutcome};
 use crate::kit::report::Lane;
 use crate::kit::report::in_words::MessageId;
 use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::event_queue::Queue;
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 /// Interval between two attempts to send a message. It is TCP's shortest retransmission timeout on Linux.
 const RETRANSMIT_INTERVAL_MS: u64 = 200;
@@ -143,7 +143,7 @@ impl Messages {
         let id = MessageId { number: state.last_message_number, from, to };
         self.journal.add_to_trace(from, &text);
         let arrival_text = format!("{text}, sent at {}", format_seconds(now));
-        self.journal.update_timeline(|timeline, at| timeline.sends(at, id, text));
+        self.journal.update_timeline(|timeline, at| timeline.add_send(at, id, text));
         let stage = if is_from_process { Stage::Buffered } else { Stage::Queued };
         state.queue.push(
             now,
@@ -269,7 +269,7 @@ impl Messages {
         // The network records here which faults have had an effect.
         let effects = Arc::clone(&lock(&self.site.node_faults).effects);
         let now_ns = now * MILLISECOND;
-        let delivery = lock(&self.site.network_faults).fate(
+        let delivery = lock(&self.site.network_faults).decide_outcome(
             from,
             to,
             NOMINAL_MESSAGE_BYTES,
@@ -277,13 +277,13 @@ impl Messages {
             &mut lock(&effects),
         );
         match delivery {
-            Fate::Delivered { delay: delay_micros, .. } => {
+            NetworkOutcome::Delivered { delay: delay_micros, .. } => {
                 self.schedule(
                     now + delay_micros.div_ceil(1000),
                     Message { stage: Stage::InFlight, ..message },
                 );
             }
-            Fate::Dropped(_) => self.retransmit(now, message),
+            NetworkOutcome::Dropped(_) => self.retransmit(now, message),
         }
     }
 
@@ -312,8 +312,8 @@ impl Messages {
     fn deliver(&self, message: Message) {
         let Message { id, arrival_text, payload, .. } = message;
         self.journal.step(id.to, || {
-            self.journal.update_timeline(|timeline, at| timeline.arrives(at, id, arrival_text));
-            if let Err(panic_message) = caught(|| payload.arrive()) {
+            self.journal.update_timeline(|timeline, at| timeline.add_arrival(at, id, arrival_text));
+            if let Err(panic_message) = catch_panic(|| payload.arrive()) {
                 // The panic hook has reported this already, unless it was `resume_unwind`.
                 let actor_name = self.journal.name_of(id.to);
                 self.journal.fail(Cause::UNLOCATED_PANIC, format!("{actor_name} panicked:\n{panic_message}"));

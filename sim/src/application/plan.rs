@@ -237,7 +237,7 @@ fn describe_invalid_fault(window: &Window, host_count: u64) -> Option<String> {
     if ends < begins {
         return Some("ends before it begins".to_owned());
     }
-    if !fault.has_sound_sizes() || is_scripted(window) {
+    if !fault.has_valid_parameters() || is_scripted(window) {
         return Some("has a number that is out of range".to_owned());
     }
     None

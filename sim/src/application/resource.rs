@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::context::Context;
 use super::journal::host_of;
 use super::log::format_seconds;
-use crate::kit::report::{Lane, brief};
+use crate::kit::report::{Lane, truncated_debug};
 
 /// Time for which a call waits for its answer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -150,7 +150,7 @@ impl<T: Send + 'static> Resource<T> {
             // The call is logged before it runs, so that the log shows it even if it panics.
             let log_line = journal.log_event(resource_lane, arrival_text);
             let result = resource.update(function);
-            let result_text = brief(&result);
+            let result_text = truncated_debug(&result);
             if let Some(log_line) = log_line {
                 journal.append_to_line(log_line, &format!(": {result_text}"));
             }

@@ -12,7 +12,7 @@ use super::journal::{Cause, Journal, Outcome};
 use super::plan::Plan;
 use super::scheduler::{Scheduler, TestFn};
 use super::settings::Settings;
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 /// Stack size of the thread of a run. It is large because the futures of an unoptimized build are.
 const STACK_BYTES: usize = 64 * 1024 * 1024;
@@ -73,7 +73,7 @@ impl Runner {
                     Scheduler::new(&settings, &test, Arc::clone(&thread_journal), fault_source);
                 scheduler.insert(new_scheduler).run(until_ms);
             };
-            if let Err(text) = caught(run_scheduler) {
+            if let Err(text) = catch_panic(run_scheduler) {
                 thread_journal.fail(Cause::UNLOCATED_PANIC, format!("a panic:\n{text}"));
             }
             // If the watchdog has given up, it has taken the outcome itself.

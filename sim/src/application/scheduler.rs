@@ -19,7 +19,7 @@ use super::supervisor::Supervisor;
 use super::world::{Controls, World};
 use crate::cluster::checkers::Checkers;
 use crate::cluster::world::hosts::site::Site;
-use crate::kit::faults::{Cut, Fault, FaultKind, Window};
+use crate::kit::faults::{CrashMode, Fault, FaultKind, Window};
 use crate::kit::quic::clock::set_sim_nanos;
 use crate::kit::quic::entropy;
 use crate::kit::report::Lane;
@@ -57,7 +57,7 @@ impl Scheduler {
         let seed = journal.with_plan(|plan| plan.seed);
         let root_seed = Seed::new(seed).child("application", 0);
         set_sim_nanos(0);
-        entropy::begin(root_seed);
+        entropy::seed_rng(root_seed);
         // The shape has the size, timing and latencies of the cluster. The site holds what all hosts share, such as the network.
         let shape = settings.shape(root_seed);
         let checkers = Checkers::of_unknown_workload(&shape);
@@ -137,7 +137,7 @@ impl Scheduler {
     /// Drops all processes and the test.
     pub(super) fn tear_down(mut self) {
         for supervisor in &mut self.supervisors {
-            supervisor.kill(Cut::Killed);
+            supervisor.kill(CrashMode::Killed);
         }
         // The programs may hold the world, which would be a reference cycle. Their destructors may need a runtime.
         let programs = core::mem::take(&mut self.world.controls.borrow_mut().programs);
@@ -145,7 +145,7 @@ impl Scheduler {
         drop(programs);
         drop(guard);
         self.test_process.end();
-        self.context.connections.end_process(TEST_HOST, Cut::Lost);
+        self.context.connections.end_process(TEST_HOST, CrashMode::Lost);
         self.context.messages.clear();
     }
 
@@ -270,11 +270,14 @@ impl Scheduler {
         let context = Arc::clone(&self.context);
         let site = &context.site;
         // The site applies network faults and slow syncs. The other kinds are applied below.
-        site.switch(now, window, is_start);
+        site.toggle_fault(now, window, is_start);
         self.journal.record_fault(window, is_start);
         if is_start && let Some(host) = crashed_host(fault) {
-            let crash_mode =
-                if matches!(fault, Fault::Restart { .. }) { Cut::Killed } else { fault.power_cut() };
+            let crash_mode = if matches!(fault, Fault::Restart { .. }) {
+                CrashMode::Killed
+            } else {
+                fault.power_loss_mode()
+            };
             // A random crash may be postponed to interrupt a change of a file, but not beyond the end of the random faults.
             let due_at = match self.world.controls.borrow().chaos.last_period_ends_at() {
                 Some(random_faults_end_at) if !is_scripted(window) => {
@@ -285,17 +288,17 @@ impl Scheduler {
             self.supervisor(host).crash(window, crash_mode, due_at);
         }
         if is_start && *fault == Fault::RollingRestart {
-            lock(&site.node_faults).count_operation(FaultKind::RollingRestart);
+            lock(&site.node_faults).count_operation_effect(FaultKind::RollingRestart);
         }
         if let Fault::FailedSync { node } | Fault::FullDisk { node } = fault {
-            context.kernel(*node).hardware.switch_disk_fault(fault, is_start, self.seed);
+            context.kernel(*node).hardware.toggle_disk_fault(fault, is_start, self.seed);
         }
         if let Fault::DiskFills { node } = fault {
             let hardware = &context.kernel(*node).hardware;
             if is_start {
-                hardware.limit_log(site.seed.stream("room", window.id));
+                hardware.limit_log_space(site.seed.stream("room", window.id));
             } else {
-                let has_refused_write = hardware.lift_limit();
+                let has_refused_write = hardware.lift_log_space_limit();
                 if has_refused_write {
                     lock(&site.node_faults).count_effect(*node, FaultKind::DiskFills);
                 }

@@ -128,7 +128,7 @@ pub(super) fn default_shape(node_count: u64) -> Shape {
 
 /// Returns the host name and the port at which peers and clients reach a node.
 pub(super) fn advertised_address(node: u64) -> PeerName {
-    Names::default().own(node).name()
+    Names::default().advertised_by(node).name()
 }
 
 /// Returns the IP address of a host. The test and the resources are on host 0.

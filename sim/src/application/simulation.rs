@@ -24,7 +24,7 @@ use super::summary::Summary;
 use super::system::System;
 use super::world::World;
 use crate::kit::faults::NODES_MAX_LARGE;
-use crate::kit::search::{UNSHARDED, each_seed, processors};
+use crate::kit::search::{UNSHARDED, cpu_count, for_each_seed};
 
 /// A test that runs an application on simulated hosts, once for each seed.
 ///
@@ -320,7 +320,7 @@ fn sweep(
     let first_seed = seeds.start;
     let failed_runs = Mutex::new(Vec::new());
     let summary = Mutex::new(Summary::new(&runner.settings.situations));
-    each_seed(seeds, UNSHARDED, processors(), |seed| {
+    for_each_seed(seeds, UNSHARDED, cpu_count(), |seed| {
         let mut outcome = runner.run_seed(seed);
         if seed == first_seed && outcome.failure.is_none() {
             outcome = runner.rerun_if_cold(outcome, || runner.run_seed(seed));

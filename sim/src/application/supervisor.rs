@@ -15,7 +15,7 @@ use super::log::format_seconds;
 use super::process::{Exit, Process};
 use super::settings::ip_address;
 use super::world::{Program, RESTART_DELAY_MS};
-use crate::kit::faults::{Cut, FaultKind, Window};
+use crate::kit::faults::{CrashMode, FaultKind, Window};
 use crate::kit::report::{Kind, Lane};
 use crate::kit::runtime::choice::pick;
 
@@ -53,7 +53,7 @@ struct PendingCrash {
     /// The fault that causes the crash.
     window: Window,
     /// Which unsynced writes survive.
-    crash_mode: Cut,
+    crash_mode: CrashMode,
     /// Time at which the process crashes even without such a change.
     due_at: u64,
 }
@@ -197,7 +197,7 @@ impl Supervisor {
                 Kind::End,
                 "SIGTERM kills the process, which has no handler for it",
             );
-            self.kill(Cut::Killed);
+            self.kill(CrashMode::Killed);
             self.delay_restart(now);
         }
     }
@@ -205,7 +205,7 @@ impl Supervisor {
     /// Ends the process at once, or during a change of a file before the time `due_at`.
     ///
     /// A host that has no process can still lose its unsynced writes.
-    pub(super) fn crash(&mut self, window: &Window, crash_mode: Cut, due_at: u64) {
+    pub(super) fn crash(&mut self, window: &Window, crash_mode: CrashMode, due_at: u64) {
         // An earlier crash that is still pending happens first.
         self.complete_crash();
         self.pending_crash = Some(PendingCrash { window: window.clone(), crash_mode, due_at });
@@ -241,7 +241,7 @@ impl Supervisor {
         if self.is_running() {
             self.journal.record_event(self.lane(), Kind::End, "the process crashes");
             let node_faults = lock(&self.context.site.node_faults);
-            lock(&node_faults.effects).count(window.id, window.fault.kind());
+            lock(&node_faults.effects).record(window.id, window.fault.kind());
         }
         self.kill(crash_mode);
         self.context.messages.discard_unsent(self.kernel.id);
@@ -291,7 +291,7 @@ impl Supervisor {
     }
 
     /// Ends the process. Its destructors leave nothing in the journal, because a real process that is killed would not run them.
-    pub(super) fn kill(&mut self, crash_mode: Cut) {
+    pub(super) fn kill(&mut self, crash_mode: CrashMode) {
         if let Some(running) = &self.running_process {
             self.lifetimes.record_kill(running.age_ms);
         }
@@ -307,19 +307,19 @@ impl Supervisor {
         // Unlike after a crash, everything that the process has sent leaves the host.
         self.context.messages.flush(self.kernel.id);
         // The destructors of its tasks can still flush their files.
-        journal.step(self.lane(), || journal.run_as_exiting(|| self.drop_process(Cut::Killed)));
+        journal.step(self.lane(), || journal.run_as_exiting(|| self.drop_process(CrashMode::Killed)));
         self.kernel.complete_disk_operations();
         // As after a kill, the completed writes stay in the page cache.
-        self.crash_disk(Cut::Killed);
+        self.crash_disk(CrashMode::Killed);
         self.delay_restart(now);
     }
 
     /// Applies the end of the process to its disk. `crash_mode` decides which unsynced writes survive.
-    fn crash_disk(&self, crash_mode: Cut) {
+    fn crash_disk(&self, crash_mode: CrashMode) {
         self.kernel.hardware.cut(crash_mode, self.process_seed().stream("cut", self.journal.now()));
     }
 
-    fn drop_process(&mut self, crash_mode: Cut) {
+    fn drop_process(&mut self, crash_mode: CrashMode) {
         let host_id = self.kernel.id;
         self.context.connections.end_process(host_id, crash_mode);
         if let Some(RunningProcess { process, .. }) = self.running_process.take() {

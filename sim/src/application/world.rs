@@ -228,7 +228,7 @@ impl World {
 
     /// Ends all partitions and isolations of the test. It does not end pauses.
     pub fn heal(&self) {
-        self.end_scripted_faults(|fault| fault.kind().is_of_network());
+        self.end_scripted_faults(|fault| fault.kind().is_network_fault());
     }
 
     /// Sends [SIGTERM](Host::terminated) to the process of a host, and waits until it has ended.

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use rivven_cluster::primitives::lock;
 use rivven_sim::components::{MarkCounts, Outcome};
-use rivven_sim::kit::search::{UNSHARDED, each_seed, processors};
+use rivven_sim::kit::search::{UNSHARDED, cpu_count, for_each_seed};
 
 use super::Status;
 use super::hunt::hunt_sequentially;
@@ -104,7 +104,7 @@ impl SeedArguments {
         }
         let started_at = Instant::now();
         let totals = Mutex::new(Totals::default());
-        each_seed(seeds, UNSHARDED, self.jobs.unwrap_or_else(processors), |seed| {
+        for_each_seed(seeds, UNSHARDED, self.jobs.unwrap_or_else(cpu_count), |seed| {
             let mut outcome = component.run_quietly(seed);
             let should_check_determinism =
                 outcome.trace != NO_TRACE && seed.is_multiple_of(DETERMINISM_CHECK_INTERVAL);

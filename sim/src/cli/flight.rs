@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use rivven_cluster::flight::{Flight, Payloads, Step};
 use rivven_cluster::raft::SoftState;
-use rivven_sim::cluster::flight::branch::{Branched, Divergence, Turn, branch};
+use rivven_sim::cluster::flight::branch::{BranchOptions, BranchOutcome, Divergence, branch};
 use rivven_sim::cluster::flight::decode_flight;
-use rivven_sim::cluster::flight::{Ending, Played, replay};
-use rivven_sim::kit::report::{Caption, Verdict, brief};
+use rivven_sim::cluster::flight::{Ending, ReplayOutcome, replay};
+use rivven_sim::kit::report::{Caption, Verdict, truncated_debug};
 use rivven_sim::kit::trace::Trace;
 
 /// Arguments that select a flight recording, and optionally an input to omit from it.
@@ -48,20 +48,24 @@ pub fn replay_and_print(
         None => {
             let replayed = replay(&flight, &mut trace);
             lines.extend(describe_replay(&flight, &replayed));
-            (replayed.is_same(), replay_verdict(&flight, &replayed))
+            (replayed.matches_recording(), replay_verdict(&flight, &replayed))
         }
         Some(input_number) => {
-            let branch_point = Turn { input: input_number, then: Duration::from_secs(arguments.then) };
+            let branch_point = BranchOptions {
+                omitted_input_number: input_number,
+                extra_time: Duration::from_secs(arguments.then),
+            };
             let branched = branch(&flight, branch_point, &mut trace).map_err(|error| error.to_string())?;
             lines.extend(describe_branch(&branched, input_number));
-            let verdict = branched.broken.clone().map(|text| Verdict { rule: "invariant".to_owned(), text });
+            let verdict =
+                branched.violation.clone().map(|text| Verdict { rule: "invariant".to_owned(), text });
             (verdict.is_none(), verdict)
         }
     };
     for line in &lines {
         println!("{line}");
     }
-    println!("trace: {} records\ntrace-hash: {:016x}", trace.records(), trace.hash());
+    println!("trace: {} records\ntrace-hash: {:016x}", trace.record_count(), trace.hash());
     let mut command = format!("{} replay --flight {}", super::cargo_run_prefix(), path.display());
     if let Some(input_number) = arguments.branch {
         command = format!("{command} --branch {input_number} --then {}", arguments.then);
@@ -93,13 +97,8 @@ fn describe_recording(path: &Path, flight: &Flight) -> Vec<String> {
     ]
 }
 
-fn describe_replay(flight: &Flight, replayed: &Played) -> Vec<String> {
-    let Played {
-        ending,
-        steps: step_count,
-        outputs: matching_output_count,
-        missing_results: missing_result_count,
-    } = replayed;
+fn describe_replay(flight: &Flight, replayed: &ReplayOutcome) -> Vec<String> {
+    let ReplayOutcome { ending, steps: step_count, matching_output_count, missing_result_count } = replayed;
     let headline = match ending {
         Ending::Same => {
             format!("the replay matches the recording: {matching_output_count} outputs in {step_count} steps")
@@ -109,12 +108,12 @@ fn describe_replay(flight: &Flight, replayed: &Played) -> Vec<String> {
                 "the replay matches the recording ({matching_output_count} outputs), and panics again: {text}"
             )
         }
-        Ending::PanickedOutside => {
+        Ending::PanickedInStateMachine => {
             format!(
                 "the replay matches the recording ({matching_output_count} outputs) up to the state machine's panic"
             )
         }
-        Ending::PanicsNoMore => {
+        Ending::PanicNotReproduced => {
             format!("the replay matches the recording ({matching_output_count} outputs), but does not panic")
         }
         Ending::Differs(step_number, difference) => {
@@ -134,38 +133,42 @@ fn describe_replay(flight: &Flight, replayed: &Played) -> Vec<String> {
 }
 
 /// Returns the violation that the report highlights, or `None` if the replay matches a recording without a panic.
-fn replay_verdict(flight: &Flight, replayed: &Played) -> Option<Verdict> {
+fn replay_verdict(flight: &Flight, replayed: &ReplayOutcome) -> Option<Verdict> {
     let (rule, text) = match &replayed.ending {
         Ending::Same => return None,
-        Ending::PanicsNoMore => ("panic", "the recorded node panicked, but the replay does not".to_owned()),
+        Ending::PanicNotReproduced => {
+            ("panic", "the recorded node panicked, but the replay does not".to_owned())
+        }
         Ending::PanickedAgain(text) => ("panic", text.clone()),
-        Ending::PanickedOutside => ("panic", flight.reason.to_string()),
+        Ending::PanickedInStateMachine => ("panic", flight.reason.to_string()),
         Ending::Differs(step_number, difference) => {
-            ("determinism", format!("step {step_number}: {}", brief(&difference.found)))
+            ("determinism", format!("step {step_number}: {}", truncated_debug(&difference.found)))
         }
         Ending::Broken(step_number, text) => ("invariant", format!("step {step_number}: {text}")),
     };
     Some(Verdict { rule: rule.to_owned(), text })
 }
 
-fn describe_branch(branched: &Branched, input_number: usize) -> Vec<String> {
-    let Branched {
-        lost: omitted_input,
+fn describe_branch(branched: &BranchOutcome, input_number: usize) -> Vec<String> {
+    let BranchOutcome {
+        omitted_input,
         at: omitted_at,
         divergence,
-        unread: empty_read_count,
-        broken: violation,
-        soft_states: [replayed_state, recorded_state],
+        empty_read_count,
+        violation,
+        final_soft_state: replayed_state,
+        recorded_soft_state: recorded_state,
     } = branched;
     let mut lines = vec![format!(
         "omitting input {input_number} at {:.3} s: {}",
         omitted_at.as_secs_f64(),
-        brief(omitted_input)
+        truncated_debug(omitted_input)
     )];
     match divergence {
         None => lines.push("all outputs match the recording".to_owned()),
-        Some(Divergence { at: diverged_at, now: replayed_output, then: recorded_output }) => {
-            let describe_output = |output: &Option<_>| output.as_ref().map_or("nothing".to_owned(), brief);
+        Some(Divergence { at: diverged_at, replayed_output, recorded_output }) => {
+            let describe_output =
+                |output: &Option<_>| output.as_ref().map_or("nothing".to_owned(), truncated_debug);
             lines.push(format!("the outputs first differ at {:.3} s", diverged_at.as_secs_f64()));
             lines.push(format!("  recorded: {}", describe_output(recorded_output)));
             lines.push(format!("  replayed: {}", describe_output(replayed_output)));

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use rivven_sim::cluster::search::shrink::shrink;
-use rivven_sim::cluster::search::sweep::{Order, sweep};
+use rivven_sim::cluster::search::sweep::{SweepConfig, sweep};
 use rivven_sim::scenario::Scenario;
 use rivven_sim::world::{self, Options};
 use serde::{Deserialize, Serialize};
@@ -58,7 +58,8 @@ pub struct HuntResult {
 
 /// Runs seeds until one fails. Passes if none does.
 pub fn run(arguments: &Arguments) -> Result<Status, String> {
-    let config = Order { stops_at_violation: true, ..arguments.selection.sweep_config(arguments.seeds)? };
+    let config =
+        SweepConfig { stops_at_violation: true, ..arguments.selection.sweep_config(arguments.seeds)? };
     let run_scenario = |scenario: &Scenario| {
         world::run(scenario, Options { is_untraced: true, ..arguments.selection.variation.options() })
     };
@@ -91,14 +92,14 @@ pub fn run(arguments: &Arguments) -> Result<Status, String> {
 }
 
 /// Runs the scenarios that the seeds generate in parallel, until one fails or `config.seeds` of them have run.
-fn hunt_generated_scenarios(config: Order) -> HuntResult {
+fn hunt_generated_scenarios(config: SweepConfig) -> HuntResult {
     let started_at = Instant::now();
     let run_count = AtomicU64::new(0);
     // Seeds that a filter skips do not count, so the sweep gets a larger range, and is stopped after enough runs.
     let has_filter = config.only_on_disk || !config.only.is_empty();
     let candidate_count =
         if has_filter { config.seeds.saturating_mul(CANDIDATES_PER_SEED) } else { config.seeds };
-    let candidate_config = Order { seeds: candidate_count, ..config.clone() };
+    let candidate_config = SweepConfig { seeds: candidate_count, ..config.clone() };
     let summary = sweep(&candidate_config, |_scenario, _report| {
         let finished_count = run_count.fetch_add(1, Ordering::Relaxed) + 1;
         // The sweep continues while this returns `true`.

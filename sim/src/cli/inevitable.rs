@@ -42,8 +42,13 @@ pub fn run(arguments: &Arguments) -> Result<Status, String> {
     println!("VIOLATION {violation}");
     let search_config = inevitable::Question { ignored: ignored_rules, ..arguments.search.clone() };
     // The report of a run that has panicked has no end time, so the time of the last event is used.
-    let violated_at = Duration::from_micros(lock(&timeline).last_at());
-    let analysis = inevitable::ask_built_in(&scenario, violation.rule, violated_at, &search_config);
+    let violated_at = Duration::from_micros(lock(&timeline).last_event_micros());
+    let analysis = inevitable::find_inevitable_time_with_default_app(
+        &scenario,
+        violation.rule,
+        violated_at,
+        &search_config,
+    );
     print!("{}", analysis.to_text(&lock(&timeline)));
     Ok(Status::Passed)
 }

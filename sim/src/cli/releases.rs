@@ -5,8 +5,8 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use rivven_sim::cluster::releases::{Release, upgrade};
-use rivven_sim::kit::search::{UNSHARDED, each_seed, processors};
+use rivven_sim::cluster::releases::{Release, upgrade_scenario};
+use rivven_sim::kit::search::{UNSHARDED, cpu_count, for_each_seed};
 use rivven_sim::world::{self, Options};
 
 use super::Status;
@@ -53,7 +53,7 @@ exclude = ["tree"]
 pub fn run(arguments: &Arguments) -> Result<Status, String> {
     let seeds_end =
         arguments.from.checked_add(arguments.seeds).ok_or("--from plus --seeds must fit into 64 bits")?;
-    let jobs = arguments.jobs.unwrap_or_else(processors);
+    let jobs = arguments.jobs.unwrap_or_else(cpu_count);
     let requested_commits: Vec<&str> = arguments.release.iter().map(String::as_str).collect();
     let commits = if requested_commits.is_empty() { &RELEASE_COMMITS[..] } else { &requested_commits };
     let mut has_passed = true;
@@ -63,8 +63,8 @@ pub fn run(arguments: &Arguments) -> Result<Status, String> {
         let upgrade_count = AtomicU64::new(0);
         let violation_count = AtomicU64::new(0);
         // The closure always returns `true`, so that all seeds run.
-        each_seed(arguments.from..seeds_end, UNSHARDED, jobs, |seed| {
-            let Some(scenario) = upgrade(seed) else { return true };
+        for_each_seed(arguments.from..seeds_end, UNSHARDED, jobs, |seed| {
+            let Some(scenario) = upgrade_scenario(seed) else { return true };
             let options = Options { release: Some(release.clone()), is_untraced: true, ..Options::default() };
             upgrade_count.fetch_add(1, Ordering::Relaxed);
             if let Some(violation) = world::run(&scenario, options).violation {

@@ -67,7 +67,7 @@ fn describe_run(arguments: &Arguments, scenario: &Scenario, report: &Report, eve
             "{:.1} simulated seconds; {} faults, of which {} had an effect; {} elections, {} restarts",
             report.simulated.as_secs_f64(),
             faults.len(),
-            report.effects.effective(),
+            report.effects.effective_fault_count(),
             report.elections,
             report.restarts
         ),

@@ -114,7 +114,7 @@ fn print_report(scenario: &Scenario, report: &Report, replay_command: &str) {
     let format_seconds = |millis: u64| format!("{:>3}.{:03}s", millis / 1000, millis % 1000);
     // Each window is a fault with its ID, its start and its end.
     for window in faults {
-        let effect_marker = if report.effects.had(window.id) { ' ' } else { '-' };
+        let effect_marker = if report.effects.had_effect(window.id) { ' ' } else { '-' };
         println!(
             " {effect_marker}{:>5} {} to {}  {}",
             window.id,
@@ -134,7 +134,7 @@ fn print_report(scenario: &Scenario, report: &Report, replay_command: &str) {
     );
     println!(
         "{} of {} faults had an effect (- marks the others); {} elections, {} restarts",
-        report.effects.effective(),
+        report.effects.effective_fault_count(),
         faults.len(),
         report.elections,
         report.restarts

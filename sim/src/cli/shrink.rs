@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::path::PathBuf;
 
 use rivven_sim::cluster::search::shrink::{Shrunk, blame, shrink_in_parallel};
-use rivven_sim::kit::search::processors;
+use rivven_sim::kit::search::cpu_count;
 use rivven_sim::scenario::Scenario;
 use rivven_sim::world::{self, Options};
 
@@ -47,7 +47,7 @@ pub fn run(arguments: &Arguments) -> Result<Status, String> {
         *save_result.borrow_mut() = super::write_text(&path, &best.scenario.to_text());
         save_result.borrow().is_ok()
     };
-    let jobs = arguments.jobs.unwrap_or_else(processors);
+    let jobs = arguments.jobs.unwrap_or_else(cpu_count);
     let Some(shrunk) = shrink_in_parallel(&scenario, arguments.runs, jobs, &run_scenario, &save_best) else {
         println!("no violation: there is nothing to shrink");
         return Ok(Status::Passed);

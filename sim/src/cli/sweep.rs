@@ -13,9 +13,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use rivven_sim::checkers::{Exemption, Rule};
 use rivven_sim::cluster::observe::coverage::Mark;
 use rivven_sim::cluster::search::shards::{Shard, parse_shard};
-use rivven_sim::cluster::search::sweep::{Order, Summary, sweep};
+use rivven_sim::cluster::search::sweep::{Summary, SweepConfig, sweep};
 use rivven_sim::kit::faults::FaultKind;
-use rivven_sim::kit::search::processors;
+use rivven_sim::kit::search::cpu_count;
 use rivven_sim::kit::trace::TRACE_FORMAT;
 use rivven_sim::scenario::WorldKind;
 
@@ -71,23 +71,23 @@ pub struct Selection {
 
 impl Selection {
     /// Validates the arguments, and returns the configuration of a sweep of this many seeds.
-    pub fn sweep_config(&self, seed_count: u64) -> Result<Order, String> {
+    pub fn sweep_config(&self, seed_count: u64) -> Result<SweepConfig, String> {
         // Check only that there is a first seed. A sweep with a time limit may ask for more seeds than fit into 64 bits.
         super::seed_range(self.from, seed_count.min(1))?;
         self.variation.check_node_count()?;
         let world = self.variation.world();
-        if let Some(kind) = self.only.iter().find(|kind| !kind.is_of(world)) {
+        if let Some(kind) = self.only.iter().find(|kind| !kind.is_supported_in(world)) {
             return Err(format!("the {world} world has no fault {kind}; choose another --world"));
         }
-        Ok(Order {
+        Ok(SweepConfig {
             from: self.from,
-            jobs: self.jobs.unwrap_or_else(processors),
+            jobs: self.jobs.unwrap_or_else(cpu_count),
             nodes: self.variation.nodes,
             without: self.variation.excluded_faults(),
             only: self.only.iter().copied().collect(),
             ignored: self.variation.options().ignored,
             only_on_disk: self.on_disk,
-            ..Order::new(world, seed_count)
+            ..SweepConfig::new(world, seed_count)
         })
     }
 }
@@ -102,7 +102,7 @@ pub fn parse_minutes(text: &str) -> Result<Duration, &'static str> {
 /// Runs the sweep. Passes if it has neither a violation nor a gap in its required coverage.
 pub fn run(arguments: &Arguments) -> Result<Status, String> {
     let unsharded_config = arguments.selection.sweep_config(arguments.seeds)?;
-    let config = Order { shard: arguments.shard, has_hashes: arguments.hashes, ..unsharded_config };
+    let config = SweepConfig { shard: arguments.shard, has_hashes: arguments.hashes, ..unsharded_config };
     let (_shard_number, shard_count) = config.shard;
     let seeds_in_shard = config.seeds / shard_count;
     let bar = progress_bar(seeds_in_shard)?;
@@ -169,12 +169,12 @@ fn progress_bar(seed_count: u64) -> Result<ProgressBar, String> {
 }
 
 /// Prints the result of a sweep. The last five lines are its totals.
-pub fn print_summary(summary: &Summary, config: &Order, elapsed: Duration, with_tables: bool) {
+pub fn print_summary(summary: &Summary, config: &SweepConfig, elapsed: Duration, with_tables: bool) {
     let Summary { seeds: seed_count, counts: command_counts, violations, .. } = summary;
     if with_tables {
         print_tables(summary, config.world);
     }
-    if summary.is_covering() {
+    if summary.requires_full_coverage() {
         print_coverage_gaps(summary, config.world);
     }
     let real_seconds = elapsed.as_secs_f64();
@@ -248,7 +248,7 @@ fn print_rule_counts(summary: &Summary) {
     println!("{:<72} {:>8} {:>12}", "exemptions:", "runs", "cases");
     for exemption in Exemption::ALL {
         let count = summary.tally.exempted(*exemption);
-        println!("  {exemption:<70} {:>8} {:>12}  {}", count.runs, count.cases, exemption.ground());
+        println!("  {exemption:<70} {:>8} {:>12}  {}", count.runs, count.cases, exemption.justification());
     }
 }
 
@@ -265,7 +265,7 @@ fn print_coverage_gaps(summary: &Summary, world: WorldKind) {
     for mark in summary.unreached_marks(world) {
         println!("NOT COVERED: {mark}");
     }
-    for (rule, needed_runs) in summary.idle_rules(world) {
+    for (rule, needed_runs) in summary.underchecked_rules(world) {
         let judged_runs = summary.tally.judged(rule).runs;
         println!("NOT COVERED: the rule {rule} has judged in {judged_runs} runs, and needs {needed_runs}");
     }

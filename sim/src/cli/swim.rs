@@ -1,6 +1,6 @@
 //! `swim`: measures SWIM membership alone, and prints the results beside the expected values.
 //!
-//! Each row of the output is a [`Gate`]: a measured value with the bound that it must meet.
+//! Each row of the output is a [`Comparison`]: a measured value with the bound that it must meet.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use std::time::Instant;
 use clap::ValueEnum;
 use rivven_cluster::primitives::saturating_u32;
 use rivven_sim::components::swim::chaos;
-use rivven_sim::components::swim::theory::{self, Gate};
+use rivven_sim::components::swim::theory::{self, Comparison};
 use rivven_sim::components::swim::world::{Setting, World};
 
 use super::Status;
@@ -77,7 +77,7 @@ pub fn run(arguments: &Arguments) -> Result<Status, String> {
     }
     println!("{member_count} members, seed {seed}");
     let mut unexpected_count = 0;
-    let mut print_rows = |rows: Vec<Gate>| {
+    let mut print_rows = |rows: Vec<Comparison>| {
         for row in rows {
             let marker = if row.holds { "  " } else { "!!" };
             println!("{marker} {:<66} {:<18} {}", row.name, row.expected, row.measured);
@@ -119,7 +119,7 @@ fn measure(
     member_count: usize,
     seed: u64,
     crash_count: Option<usize>,
-) -> Vec<Gate> {
+) -> Vec<Comparison> {
     let is_large = member_count > SMALL_CLUSTER_MEMBERS_MAX;
     match measurement {
         Measurement::Speed => vec![measure_speed(member_count, seed)],
@@ -155,12 +155,12 @@ fn measure(
 }
 
 /// Measures how fast a quiet cluster of this size is simulated.
-fn measure_speed(member_count: usize, seed: u64) -> Gate {
+fn measure_speed(member_count: usize, seed: u64) -> Comparison {
     let mut world = World::new(Setting::new(member_count, seed));
     let warm_up = Duration::from_secs(2);
     world.run_for(warm_up);
     let started_at = Instant::now();
-    let event_count_before = world.events;
+    let event_count_before = world.handled_event_count;
     let mut simulated_seconds = 0.0;
     while started_at.elapsed() < SPEED_MEASUREMENT_MIN {
         world.run_for(Duration::from_secs(10));
@@ -170,13 +170,13 @@ fn measure_speed(member_count: usize, seed: u64) -> Gate {
     // A protocol period lasts one second, so `simulated_seconds` is also the number of periods.
     let micros_per_period = real_seconds * 1e6 / simulated_seconds;
     let micros_per_member_period = micros_per_period / f64::from(saturating_u32(member_count));
-    Gate {
+    Comparison {
         name: "simulated seconds per second, idle".to_owned(),
         expected: "(reported)".to_owned(),
         measured: format!(
             "{:.0}, {} events; {micros_per_member_period:.2} us per member and period, including the simulator; {}",
             simulated_seconds / real_seconds,
-            world.events - event_count_before,
+            world.handled_event_count - event_count_before,
             describe_peak_memory()
         ),
         // The speed is only reported, and has no bound.

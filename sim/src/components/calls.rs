@@ -26,7 +26,7 @@ use rivven_cluster::time::Instant;
 use super::{MarkCounts, Outcome};
 use crate::cluster::observe::coverage::marks;
 use crate::kit::runtime::choice::below;
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 const STEP_COUNT: u64 = 400;
 /// Number of addresses that the client starts with.
@@ -73,7 +73,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
         attempts_in_flight: Vec::new(),
         request_ids_by_sequence: SortedMap::new(),
     };
-    let violation = caught(|| world.run()).err();
+    let violation = catch_panic(|| world.run()).err();
     Outcome { marks: world.marks.including(Mark::ALL), violation, ..Outcome::default() }
 }
 

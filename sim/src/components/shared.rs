@@ -8,7 +8,7 @@ use core::hash::{Hash, Hasher};
 use core::ops::{Deref, DerefMut};
 use std::rc::Rc;
 
-use crate::kit::search::explore::Fingerprint;
+use crate::kit::search::explore::FingerprintHasher;
 
 /// A value that clones share until one of them changes it.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl<T: Hash> Shared<T> {
         if let Some(fingerprint) = self.inner.cached_fingerprint.get() {
             return fingerprint;
         }
-        let mut hasher = Fingerprint::default();
+        let mut hasher = FingerprintHasher::default();
         self.inner.value.hash(&mut hasher);
         let fingerprint = hasher.finish();
         self.inner.cached_fingerprint.set(Some(fingerprint));

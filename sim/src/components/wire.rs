@@ -22,7 +22,7 @@ use rivven_cluster::time::{self, WallSeconds};
 use tokio::runtime::Builder;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::kit::quic::clock::{SimWall, WALL_START_SECONDS};
+use crate::kit::quic::clock::{SimWallClock, WALL_START_SECONDS};
 use crate::kit::quic::entropy;
 use crate::kit::quic::socket::AlwaysWritable;
 
@@ -159,7 +159,7 @@ impl Wire {
             runtime: Arc::new(quinn::TokioRuntime),
             resolver: Arc::new(self.clone()),
             crypto: entropy::provider(),
-            wall: Arc::new(SimWall),
+            wall: Arc::new(SimWallClock),
             entropy: state.seed.child("socket", state.socket_count),
         }
     }

@@ -3,7 +3,7 @@
 use rivven_cluster::node::{Input, Output};
 use serde::Serialize;
 
-use crate::kit::faults::{Fate, Fault, Host};
+use crate::kit::faults::{Fault, Host, NetworkOutcome};
 
 /// One event of a run.
 ///
@@ -22,7 +22,7 @@ pub enum Record<'a> {
         /// XXH3 hash of the contents. The contents themselves are not recorded.
         bytes: u64,
         /// Whether the network dropped or delivered the datagram, and with which delay.
-        fate: Fate,
+        fate: NetworkOutcome,
     },
     /// A host sent a message, in the pure world. An earlier [`Output`](Record::Output) has its contents.
     Message {
@@ -31,7 +31,7 @@ pub enum Record<'a> {
         /// Receiver.
         to: Host,
         /// Whether the network dropped or delivered the message, and with which delay.
-        fate: Fate,
+        fate: NetworkOutcome,
     },
     /// A process started.
     Start {

@@ -94,7 +94,7 @@ impl Trace {
     }
 
     /// Returns the number of records.
-    pub fn records(&self) -> u64 {
+    pub fn record_count(&self) -> u64 {
         self.record_count
     }
 }

@@ -9,7 +9,7 @@ use rivven_sim::faults::Fault;
 use rivven_sim::runtime::lock::lock;
 use rivven_sim::scenario::conditions::Program;
 use rivven_sim::scenario::{Scenario, WorldKind};
-use rivven_sim::search::sweep::{Order, sweep};
+use rivven_sim::search::sweep::{SweepConfig, sweep};
 use rivven_sim::workload::default_app::DefaultApp;
 use rivven_sim::world::Options;
 use rivven_sim::world::pure::World;
@@ -22,7 +22,7 @@ const EVENTS_APART: u64 = 2000;
 /// The hash of each seed's trace, by seed.
 fn hashes(world: WorldKind, seeds: u64) -> Vec<(u64, u64)> {
     let found = Mutex::new(Vec::new());
-    let order = Order { jobs: 2, has_hashes: true, ..Order::new(world, seeds) };
+    let order = SweepConfig { jobs: 2, has_hashes: true, ..SweepConfig::new(world, seeds) };
     let summary = sweep(&order, |scenario, report| {
         lock(&found).push((scenario.seed, report.hash));
         true

@@ -2,7 +2,7 @@
 
 use rivven_cluster::driver::StorageError;
 use rivven_cluster::rng::Stream;
-use rivven_sim::storage::suite::{Rig, SegmentRig, makes_nothing_up};
+use rivven_sim::storage::suite::{Rig, SegmentRig, check_corruption_is_detected};
 
 /// A segment log that starts empty if it is damaged.
 struct Forgetful(SegmentRig);
@@ -54,5 +54,5 @@ impl Rig for Forgetful {
 #[test]
 #[should_panic = "corruption must be an error"]
 fn store_that_forgets_its_log_fails_the_suite() {
-    makes_nothing_up::<Forgetful>(1, 40, 60);
+    check_corruption_is_detected::<Forgetful>(1, 40, 60);
 }

@@ -125,8 +125,8 @@ fn every_network_fault_kind_affects_quic() {
     }
     let effects = run_peers(network).effects();
     let is_possible = |kind: &&FaultKind| {
-        kind.is_of_network()
-            && kind.is_of(rivven_sim::scenario::WorldKind::Turmoil)
+        kind.is_network_fault()
+            && kind.is_supported_in(rivven_sim::scenario::WorldKind::Turmoil)
             && **kind != FaultKind::Unreachable
     };
     let kinds = FaultKind::ALL.iter().filter(is_possible);

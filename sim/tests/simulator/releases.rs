@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use rivven_cluster::session::LEASES;
-use rivven_sim::releases::{Release, upgrade};
+use rivven_sim::releases::{Release, upgrade_scenario};
 use rivven_sim::scenario::Scenario;
 use rivven_sim::world::{Options, run};
 
@@ -28,7 +28,7 @@ fn nodes_of_another_binary_complete_a_rolling_upgrade() {
     // A partition changes while only nodes of the other binary know the latest metadata.
     let saved = Scenario::parse(include_str!("regressions/metadata-only-on-released-nodes.json"))
         .expect("a scenario");
-    let drawn = (1..).filter_map(upgrade).filter(|scenario| scenario.shape.trial.is_none());
+    let drawn = (1..).filter_map(upgrade_scenario).filter(|scenario| scenario.shape.trial.is_none());
     let scenarios: Vec<Scenario> = drawn.take(5).chain([saved]).collect();
     let reports: Vec<_> = scenarios.iter().map(play).collect();
     for report in &reports {

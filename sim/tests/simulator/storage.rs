@@ -11,7 +11,9 @@ use rivven_cluster::raft::{BIRTH, Entry, Membership, Position, Snapshot};
 use rivven_cluster::time::WallSeconds;
 use rivven_sim::storage::block_device::Device;
 use rivven_sim::storage::folder::SimFolder;
-use rivven_sim::storage::suite::{Life, RedbRig, SegmentRig, Step, agree, knows_its_owner, owner};
+use rivven_sim::storage::suite::{
+    RedbRig, SegmentRig, Step, StoreModel, check_rejects_other_owner, check_stores_agree, owner,
+};
 
 rivven_sim::storage_suite!(segments, SegmentRig);
 rivven_sim::storage_suite!(redb, RedbRig);
@@ -19,17 +21,17 @@ rivven_sim::storage_suite!(redb, RedbRig);
 #[test]
 fn segment_log_and_redb_store_the_same_data() {
     for seed in 1..=3 {
-        agree::<SegmentRig, RedbRig>(seed, 80);
+        check_stores_agree::<SegmentRig, RedbRig>(seed, 80);
     }
 }
 
 #[test]
 fn both_stores_check_their_owner() {
     let folder = SimFolder::default();
-    knows_its_owner(|owner| SegmentStorage::open(folder.attach(), owner, 1).map(drop));
+    check_rejects_other_owner(|owner| SegmentStorage::open(folder.attach(), owner, 1).map(drop));
     let device = Device::default();
-    knows_its_owner(|owner| {
-        device.make("the suite", owner)?;
+    check_rejects_other_owner(|owner| {
+        device.create_store_if_empty("the suite", owner)?;
         RedbStorage::open_backend(device.attach(), "the suite", owner).map(drop)
     });
 }
@@ -39,13 +41,13 @@ fn both_stores_check_their_owner() {
 fn idle_log_retains_no_old_segments() {
     let folder = SimFolder::default();
     let mut store = SegmentStorage::open_sized(folder.attach(), &owner(), 1, 12 * 1024).expect("empty");
-    let mut life = Life::new(3);
+    let mut life = StoreModel::new(3);
     // A cluster is born, so that segments may be freed at all.
     for _ in 0..2 {
-        let step = life.step();
+        let step = life.next_step();
         let Step::Write(batch) = &step else { panic!("{step:?}") };
         store.write(batch).expect("a sound disk");
-        life.done(&step);
+        life.apply(&step);
     }
     let partition = |number: u32| PartitionId { topic: TopicId::new(9), number };
     let batch = |first: u64, length: usize| {
@@ -60,10 +62,10 @@ fn idle_log_retains_no_old_segments() {
             records,
         }
     };
-    let write = |store: &mut SegmentStorage<SimFolder>, life: &mut Life, logs: Vec<Change>| {
+    let write = |store: &mut SegmentStorage<SimFolder>, life: &mut StoreModel, logs: Vec<Change>| {
         let batch = WriteBatch { logs, ..WriteBatch::default() };
         store.write(&batch).expect("a sound disk");
-        life.done(&Step::Write(batch));
+        life.apply(&Step::Write(batch));
     };
     let append =
         |number: u32, batch: Batch| Change { partition: partition(number), what: What::Append(batch) };

@@ -4,8 +4,8 @@ use core::time::Duration;
 use rivven_cluster::id::PeerName;
 use rivven_cluster::swim::{Event, Input, State, Swim};
 use rivven_sim::swim::gates::{
-    Gate, agrees_on_membership, detection, dissemination, false_deaths, false_suspicions, is_dead_to_all,
-    join, mass_failure, merge, pause, quiet_load,
+    Comparison, agrees_on_membership, detection, dissemination, false_deaths, false_suspicions,
+    is_dead_to_all, join, mass_failure, merge, pause, quiet_load,
 };
 use rivven_sim::swim::world::{Setting, World, address_of, id_of};
 
@@ -13,7 +13,7 @@ const STEP: Duration = Duration::from_millis(100);
 
 fn checked(setting: Setting) -> World {
     let mut world = World::new(setting);
-    world.is_checked = true;
+    world.checks_each_step = true;
     world.event_filter = |_| true;
     world
 }
@@ -22,16 +22,20 @@ fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-fn hold(gates: impl IntoIterator<Item = Gate>) {
-    for gate in gates {
-        assert!(gate.holds, "{}: {}, expected {}", gate.name, gate.measured, gate.expected);
+fn hold(comparisons: impl IntoIterator<Item = Comparison>) {
+    for comparison in comparisons {
+        assert!(
+            comparison.holds,
+            "{}: {}, expected {}",
+            comparison.name, comparison.measured, comparison.expected
+        );
     }
 }
 
 #[test]
 fn members_discover_each_other_from_three_seed_nodes() {
     for members in [2, 3, 10, 60] {
-        let mut world = checked(Setting { is_warm: false, ..Setting::new(members, 1) });
+        let mut world = checked(Setting { starts_converged: false, ..Setting::new(members, 1) });
         let took = world.run_until_done(STEP, seconds(10), agrees_on_membership);
         assert!(took.is_some(), "{members} members do not find each other");
     }
@@ -79,12 +83,13 @@ fn survivors_detect_a_mass_failure_within_the_documented_time() {
 #[test]
 fn groups_merge_behind_a_name_with_more_addresses_than_a_member_keeps() {
     let name: PeerName = "service:7946".parse().unwrap();
-    let mut world = World::new(Setting { is_warm: false, seeds: vec![name.clone()], ..Setting::new(140, 1) });
+    let mut world =
+        World::new(Setting { starts_converged: false, seeds: vec![name.clone()], ..Setting::new(140, 1) });
     for member in 0..140 {
         let side = member / 70;
         world.set_side(member, u8::try_from(side).unwrap());
         // A resolver lists the addresses of the caller's own network first.
-        world.set_addresses(
+        world.set_dns_record(
             member,
             &name,
             (0..140).map(|slot| address_of((slot + side * 70) % 140)).collect(),
@@ -92,20 +97,21 @@ fn groups_merge_behind_a_name_with_more_addresses_than_a_member_keeps() {
     }
     world.run_for(seconds(20));
     assert!(world.running().all(|(_, swim)| swim.size() == 70));
-    world.reunite();
+    world.heal_partition();
     assert!(world.run_until_done(STEP, seconds(30), agrees_on_membership).is_some());
 }
 
 #[test]
 fn groups_merge_through_an_address_that_has_a_new_owner() {
     let name: PeerName = "service:7946".parse().unwrap();
-    let mut world = checked(Setting { is_warm: false, seeds: vec![name.clone()], ..Setting::new(6, 1) });
+    let mut world =
+        checked(Setting { starts_converged: false, seeds: vec![name.clone()], ..Setting::new(6, 1) });
     for member in 0..6 {
-        world.set_addresses(member, &name, vec![address_of(member / 3 * 3)]);
+        world.set_dns_record(member, &name, vec![address_of(member / 3 * 3)]);
     }
     world.run_for(seconds(10));
     assert!(world.running().all(|(_, swim)| swim.size() == 3));
-    world.swap(0, 3);
+    world.swap_addresses(0, 3);
     assert!(world.run_until_done(STEP, seconds(60), agrees_on_membership).is_some());
 }
 
@@ -123,7 +129,7 @@ fn member_that_receives_only_streams_suspects_no_healthy_member() {
 
 #[test]
 fn member_that_crashed_while_paused_rejoins_after_a_restart() {
-    let mut world = checked(Setting { is_warm: false, ..Setting::new(4, 1) });
+    let mut world = checked(Setting { starts_converged: false, ..Setting::new(4, 1) });
     world.run_for(seconds(5));
     world.pause(3, seconds(60));
     world.crash(3);
@@ -140,7 +146,7 @@ fn members_that_swap_addresses_keep_their_identities() {
     for seed in 0..20 {
         let mut world = checked(Setting::new(10, seed));
         world.run_for(seconds(3));
-        world.swap(4, 7);
+        world.swap_addresses(4, 7);
         let is_known = |world: &World, member: usize| {
             let address = world.swim(member).unwrap().record().address;
             world.running().all(|(_, swim)| {
@@ -191,7 +197,7 @@ fn dead_members_are_distinguished_from_members_that_left() {
 fn one_way_link_causes_no_false_deaths() {
     let mut world = checked(Setting::new(10, 6));
     for other in 1..4 {
-        world.cut(0, other);
+        world.cut_path(0, other);
     }
     world.run_for(seconds(120));
     assert_eq!(world.deaths(..).count(), 0);
@@ -204,7 +210,7 @@ fn one_way_link_causes_no_false_deaths() {
 #[test]
 fn briefly_isolated_failure_domain_is_not_declared_dead() {
     for (cut, seed) in [(6, 7), (12, 7), (15, 7), (20, 8), (30, 9), (34, 10)] {
-        let mut world = checked(Setting { zones: 3, ..Setting::new(30, seed) });
+        let mut world = checked(Setting { zone_count: 3, ..Setting::new(30, seed) });
         world.run_for(seconds(3));
         for member in (0..30).filter(|member| member % 3 == 2) {
             world.set_side(member, 1);
@@ -213,7 +219,7 @@ fn briefly_isolated_failure_domain_is_not_declared_dead() {
         let told =
             |world: &World| world.reported_events.iter().any(|told| told.event == Event::ZoneUnreachable(2));
         assert!(told(&world));
-        world.reunite();
+        world.heal_partition();
         world.reported_events.clear();
         assert!(world.run_until_done(STEP, seconds(30), agrees_on_membership).is_some());
         assert_eq!(world.deaths(..).count(), 0, "cut off for {cut} s, seed {seed}");
@@ -222,7 +228,7 @@ fn briefly_isolated_failure_domain_is_not_declared_dead() {
 
 #[test]
 fn rolling_restart_causes_no_lasting_suspicion_of_other_members() {
-    let mut world = checked(Setting { is_warm: false, ..Setting::new(40, 8) });
+    let mut world = checked(Setting { starts_converged: false, ..Setting::new(40, 8) });
     assert!(world.run_until_done(STEP, seconds(20), agrees_on_membership).is_some());
     world.reported_events.clear();
     for member in 0..40 {
@@ -264,7 +270,8 @@ fn intermittent_inbound_loss_causes_no_false_deaths_of_others() {
 
 #[test]
 fn loss_of_large_datagrams_neither_blocks_joins_nor_causes_false_deaths() {
-    let mut world = checked(Setting { datagram_bytes_max: 600, is_warm: false, ..Setting::new(60, 11) });
+    let mut world =
+        checked(Setting { datagram_bytes_max: 600, starts_converged: false, ..Setting::new(60, 11) });
     assert!(
         world.run_until_done(STEP, seconds(60), agrees_on_membership).is_some(),
         "tables are compared on streams"

@@ -13,7 +13,7 @@ use rivven_cluster::state_machine::{RestoreError, StateMachine};
 use rivven_sim::checkers::{Exemption, Rule, Violation};
 use rivven_sim::kit::faults::{Fault, Window};
 use rivven_sim::scenario::{Scenario, WorldKind};
-use rivven_sim::search::inevitable::{Question, ask};
+use rivven_sim::search::inevitable::{Question, find_inevitable_time};
 use rivven_sim::search::shrink::{Shrunk, blame, shrink, shrink_in_parallel};
 use rivven_sim::workload::app::{Application, Call, Ticket};
 use rivven_sim::world::pure::{self, World};
@@ -103,16 +103,16 @@ fn rerandomizing_after_the_last_decision_changes_nothing() {
     let end = miscount(&scenario).simulated;
     let question = Question { intervals: 4, cuts: 0, draws: 6, jobs: 2, ignored: BTreeSet::new() };
     let app = || Miscounting { nodes: scenario.shape.nodes, made: Rc::default() };
-    let shares = ask(&scenario, &app, Rule::StateMachineSafety, end, &question).shares;
+    let shares = find_inevitable_time(&scenario, &app, Rule::StateMachineSafety, end, &question).shares;
     assert!(shares.windows(2).all(|pair| pair[0].at < pair[1].at), "{shares:?}");
     assert_eq!((shares.len(), shares.last().map(|share| share.failed)), (5, Some(6)), "{shares:?}");
 
     let world = || World::new(scenario.clone(), app(), Options::default());
     let mut one = world();
     let mut other = world();
-    one.play_until(end / 2);
-    other.play_until(end / 2);
-    other.redraw(scenario.root().child("other luck", 0));
+    one.run_until(end / 2);
+    other.run_until(end / 2);
+    other.reseed(scenario.root().child("other luck", 0));
     assert_ne!(one.run().hash, other.run().hash, "the random choices differ");
 }
 

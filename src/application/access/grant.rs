@@ -126,7 +126,7 @@ impl Grant {
     }
 
     /// Returns the feature level that this grant needs. Below it, some nodes may be unable to decode the grant.
-    pub(crate) fn level(&self) -> u16 {
+    pub(crate) fn required_level(&self) -> u16 {
         if self.resource == Resource::Produce {
             PRODUCE_GRANTS
         } else if self.is_exact {

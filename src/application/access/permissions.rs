@@ -36,7 +36,8 @@ impl<'a> Permissions<'a> {
     #[must_use]
     pub fn new(caller: &'a Principal, grants: &'a [Grant]) -> Permissions<'a> {
         // The policy sorts the grants of a client by the feature level that they need.
-        let prefix_grant_count = grants.iter().take_while(|grant| grant.level() == ACCESS_CONTROL).count();
+        let prefix_grant_count =
+            grants.iter().take_while(|grant| grant.required_level() == ACCESS_CONTROL).count();
         let (prefix_grants, higher_level_grants) = grants.split_at(prefix_grant_count);
         Permissions {
             caller,

@@ -77,12 +77,14 @@ pub enum Change {
 
 impl Change {
     /// Returns the feature level that this change needs.
-    pub(crate) fn level(&self) -> u16 {
+    pub(crate) fn required_level(&self) -> u16 {
         match self {
-            Change::Restrict(_, grants) => grants.iter().map(Grant::level).max().unwrap_or(ACCESS_CONTROL),
+            Change::Restrict(_, grants) => {
+                grants.iter().map(Grant::required_level).max().unwrap_or(ACCESS_CONTROL)
+            }
             // These variants need `ACCESS_CHANGES` themselves, even if their grants need less.
             Change::Grant(_, grants) | Change::Withdraw(_, grants) => {
-                grants.iter().map(Grant::level).fold(ACCESS_CHANGES, u16::max)
+                grants.iter().map(Grant::required_level).fold(ACCESS_CHANGES, u16::max)
             }
             Change::Unrestrict(_) | Change::Revoke(_) | Change::Reinstate(_) => ACCESS_CONTROL,
         }
@@ -150,7 +152,7 @@ pub enum PolicyError {
 
 impl PolicyError {
     /// Returns the error for a request that needs the feature level `level`, which the cluster has not reached.
-    pub(crate) fn below(level: u16) -> PolicyError {
+    pub(crate) fn level_too_low(level: u16) -> PolicyError {
         if level > ACCESS_CONTROL { PolicyError::LevelTooLow(level) } else { PolicyError::FeatureLevel }
     }
 }
@@ -208,11 +210,11 @@ impl Policy {
     /// Returns a [`Denial`] that names the revocation.
     pub fn check_revocations(&self, sender: &Sender) -> Result<(), Denial> {
         let should_check_name = true;
-        self.check_certificate(sender, should_check_name)
+        self.check_not_revoked(sender, should_check_name)
     }
 
     /// Like [`check_revocations`](Self::check_revocations), but ignores a revoked name unless `should_check_name`.
-    pub(crate) fn check_certificate(&self, sender: &Sender, should_check_name: bool) -> Result<(), Denial> {
+    pub(crate) fn check_not_revoked(&self, sender: &Sender, should_check_name: bool) -> Result<(), Denial> {
         // An operator with neither a name nor a certificate is the node's own process.
         let local_process = Sender::from(Caller::Operator);
         if self.revoked.is_empty() || *sender == local_process {
@@ -234,7 +236,7 @@ impl Policy {
     }
 
     /// Checks that `operator` may make a change, and that the policy stays within its limits.
-    pub(crate) fn check(
+    pub(crate) fn check_change(
         &self,
         operator: &Sender,
         change: &Change,
@@ -322,8 +324,8 @@ impl Policy {
     }
 
     fn set_grants(&mut self, client: &Principal, mut grants: Vec<Grant>) {
-        // `Permissions::new` and `split_off` rely on this order to split the grants by feature level.
-        grants.sort_by_key(Grant::level);
+        // `Permissions::new` and `split_off_grants` rely on this order to split the grants by feature level.
+        grants.sort_by_key(Grant::required_level);
         let is_unrestricted = Grant::is_full_access(&grants);
         self.clients.insert(*client, Arc::new(ClientGrants { grants, is_unrestricted }));
     }
@@ -331,11 +333,11 @@ impl Policy {
     /// Removes the grants that need at least this feature level, and returns the changes that add them back.
     ///
     /// Releases that predate the level can decode the remaining policy.
-    pub(crate) fn split_off(&mut self, level: u16) -> Vec<Change> {
+    pub(crate) fn split_off_grants(&mut self, level: u16) -> Vec<Change> {
         let mut changes = Vec::new();
         let original = self.clone();
         for (client, grants) in original.clients() {
-            let lower_level_count = grants.partition_point(|grant| grant.level() < level);
+            let lower_level_count = grants.partition_point(|grant| grant.required_level() < level);
             let (lower_level_grants, higher_level_grants) = grants.split_at(lower_level_count);
             if !higher_level_grants.is_empty() {
                 self.set_grants(client, lower_level_grants.to_vec());
@@ -345,8 +347,8 @@ impl Policy {
         changes
     }
 
-    /// Reverses [`split_off`](Self::split_off). Unlike [`apply`](Self::apply), it keeps duplicate grants.
-    pub(crate) fn join(&mut self, changes: &[Change]) {
+    /// Reverses [`split_off_grants`](Self::split_off_grants). Unlike [`apply`](Self::apply), it keeps duplicate grants.
+    pub(crate) fn rejoin_grants(&mut self, changes: &[Change]) {
         for change in changes {
             if let Change::Grant(client, higher_level_grants) = change
                 && let Some(client_grants) = self.clients.get(client)

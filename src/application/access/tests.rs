@@ -70,13 +70,13 @@ fn a_full_policy_can_still_be_changed() {
     for number in 1..16_384 {
         policy.apply(&revoke(number));
     }
-    let check = |change| policy.check(&name("operator").role().into(), &change, |_| false);
+    let check = |change| policy.check_change(&name("operator").role().into(), &change, |_| false);
     assert_eq!([restrict(1024), restrict(7)].map(check), [Err(PolicyError::Full), Ok(())]);
     assert_eq!(check(Change::Revoke(Revocation::Name(name("7.client")))), Ok(()));
     let long = Grant::all(Access::Read, &"a".repeat(129));
     assert_eq!(check(Change::Restrict(name("7.client"), long)), Err(PolicyError::TooLarge));
     policy.apply(&revoke(0));
-    let check = |change| policy.check(&name("operator").role().into(), &change, |_| false);
+    let check = |change| policy.check_change(&name("operator").role().into(), &change, |_| false);
     assert_eq!([revoke(16_384), revoke(7)].map(check), [Err(PolicyError::Full), Ok(())]);
     assert_eq!(check(Change::Restrict(name("node-1"), Vec::new())), Err(PolicyError::NotAClient));
 }
@@ -96,8 +96,8 @@ fn duplicate_grants_survive_a_split_and_a_join() {
     let mut policy = Policy::default();
     policy.apply(&Change::Restrict(name("shop.client"), vec![exact.clone(), prefix.clone(), exact, prefix]));
     let mut joined = policy.clone();
-    let changes = joined.split_off(ACCESS_CHANGES);
-    joined.join(&changes);
+    let changes = joined.split_off_grants(ACCESS_CHANGES);
+    joined.rejoin_grants(&changes);
     assert_eq!(joined, policy);
 }
 
@@ -125,7 +125,7 @@ fn produce_grant_allows_only_producing_and_needs_level_7_in_every_change() {
     let grants = vec![Grant::new(Access::Write, Resource::Produce, "")];
     assert!(Permissions::new(&shop, &grants).grants.is_empty());
     for change in [Change::Restrict, Change::Grant, Change::Withdraw] {
-        assert_eq!(change(shop, grants.clone()).level(), 7);
+        assert_eq!(change(shop, grants.clone()).required_level(), 7);
     }
 }
 
@@ -161,7 +161,10 @@ fn single_grants_are_changed_from_those_that_a_client_inherits() {
     let [public, own] =
         ["public/", "shop/"].map(|prefix| vec![Grant::new(Access::Read, Resource::Key, prefix)]);
     let grant = Change::Grant(shop, own.clone());
-    assert_eq!(policy.check(&Caller::Operator.into(), &grant, |_| false), Err(PolicyError::Unrestricted));
+    assert_eq!(
+        policy.check_change(&Caller::Operator.into(), &grant, |_| false),
+        Err(PolicyError::Unrestricted)
+    );
     for change in [Change::Restrict(name("client"), public.clone()), grant.clone(), grant] {
         policy.apply(&change);
     }

@@ -72,7 +72,7 @@ impl Command {
     /// Encodes the command for the log.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        codec::encode_exactly(self)
+        codec::encode_presized(self)
     }
 }
 
@@ -90,7 +90,7 @@ impl Answer {
     pub(super) fn encode(&self) -> Bytes {
         match self {
             Answer::Stored => Bytes::from_static(STORED_ENCODING),
-            Answer::Value(_) | Answer::Conflict(_) | Answer::Malformed => codec::encode_exactly(self),
+            Answer::Value(_) | Answer::Conflict(_) | Answer::Malformed => codec::encode_presized(self),
         }
     }
 }
@@ -98,5 +98,5 @@ impl Answer {
 /// Encodes an [`Answer::Value`] from a borrowed value.
 pub(super) fn encode_value_answer(value: Option<&Bytes>) -> Bytes {
     // An enum is encoded like a tuple of its variant index and its fields.
-    codec::encode_exactly(&(VALUE_VARIANT_INDEX, value))
+    codec::encode_presized(&(VALUE_VARIANT_INDEX, value))
 }

@@ -54,7 +54,7 @@ pub(crate) fn unescape(name: &str) -> String {
 }
 
 /// Returns the key prefix of all groups that `grant` matches. `kind` is one of [`GROUP_KINDS`].
-pub(crate) fn groups_prefix(kind: &str, grant: &Grant) -> String {
+pub(crate) fn granted_groups_prefix(kind: &str, grant: &Grant) -> String {
     // The slash after an exact name keeps longer names from matching.
     let terminator = if grant.is_exact { "/" } else { "" };
     format!("{SYSTEM_PREFIX}{kind}/{}{terminator}", escape(&grant.prefix))

@@ -14,7 +14,7 @@ use super::transaction::{
 };
 use crate::application::history::{CHANGE_BYTES_MAX, Change, History};
 use crate::application::state_machine::Context;
-use crate::base::features::{EXACT_SCANS, INDEXES, LASTING_ATTACHMENTS};
+use crate::base::features::{EXACT_SCANS, INDEXES, OVERWRITE_KEEPS_SESSION};
 use crate::base::id::LogIndex;
 use crate::base::knobs::Knob;
 use crate::base::primitives::to_u64;
@@ -209,7 +209,7 @@ impl KeyValue {
             let value = Bytes::copy_from_slice(value);
             VersionedEntry::from(Entry { value, created: index, modified: index, session: None })
         };
-        self.entries.change_or_insert(key.into(), update_entry, new_entry);
+        self.entries.update_or_insert_with(key.into(), update_entry, new_entry);
         self.live_bytes += value.len();
         match old_value_bytes {
             Some(old_value_bytes) => self.live_bytes -= old_value_bytes,
@@ -265,7 +265,7 @@ impl KeyValue {
     /// Returns the session that a system key stays attached to when any client overwrites it. `None` for any other key.
     fn preserved_session(&self, context: &Context, key: &[u8]) -> Option<LogIndex> {
         let keeps_session =
-            context.feature_level >= LASTING_ATTACHMENTS && key.starts_with(SYSTEM_PREFIX.as_bytes());
+            context.feature_level >= OVERWRITE_KEEPS_SESSION && key.starts_with(SYSTEM_PREFIX.as_bytes());
         if !keeps_session {
             return None;
         }

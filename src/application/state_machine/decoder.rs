@@ -57,7 +57,7 @@ impl Decoded {
 ///
 /// Nodes need it to compare the hashes of their states, because equal states can have different encodings.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Verified {
+pub(crate) struct VerifierReport {
     pub(crate) encoding: Encoding,
     /// Whether the state is now saved as CBOR, but was restored from a snapshot in another encoding.
     pub(crate) is_converted: bool,
@@ -65,15 +65,15 @@ pub(crate) struct Verified {
     pub(crate) content_hash: Option<u64>,
 }
 
-impl Verified {
+impl VerifierReport {
     /// Extracts the report from the output of a verifier. Returns the default if the verifier makes no report.
-    pub(crate) fn of(decoded: &Decoded) -> Verified {
+    pub(crate) fn of(decoded: &Decoded) -> VerifierReport {
         let Decoded(output) = decoded;
         // The verifier of a wrapper such as `WithMap` returns the output of the inner state machine's verifier.
         if let Some(inner) = output.downcast_ref::<Decoded>() {
-            return Verified::of(inner);
+            return VerifierReport::of(inner);
         }
-        output.downcast_ref::<Verified>().copied().unwrap_or_default()
+        output.downcast_ref::<VerifierReport>().copied().unwrap_or_default()
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::encoding::{self, CommandResult, DecodedQuery, Mode, QueryResult, TYPED_PREFIX};
+use super::encoding::{self, CommandResult, DecodedQuery, QueryMode, QueryResult, TYPED_PREFIX};
 use super::format::{SnapshotFormat, is_cbor};
 use super::replicated::Replicated;
 use super::{depth, round_trip};
@@ -15,7 +15,7 @@ use crate::application::kv::strip_own_command;
 use crate::application::rules::FIRST_VERSION;
 use crate::application::state_machine::{
     ApplyError, Context, Decoded, Decoder, Encoding, Frozen, QueryContext, RestoreError, Rules,
-    SHORT_COMMAND_BYTES, StateMachine, Verified,
+    SHORT_COMMAND_BYTES, StateMachine, VerifierReport,
 };
 use crate::base::codec;
 use crate::base::features::DEPTH_LIMIT;
@@ -238,8 +238,10 @@ impl<T: Replicated> StateMachine for Typed<T> {
         };
         let result = match mode {
             None => QueryResult::Plain(self.state.query_in(context, query)),
-            Some(Mode::Watch) if self.state.waits(&query) => QueryResult::Waits,
-            Some(Mode::Now | Mode::Watch) => QueryResult::Reply(self.state.query_in(context, query)),
+            Some(QueryMode::Watch) if self.state.waits(&query) => QueryResult::Waits,
+            Some(QueryMode::Now | QueryMode::Watch) => {
+                QueryResult::Reply(self.state.query_in(context, query))
+            }
         };
         result.encode()
     }
@@ -258,7 +260,7 @@ impl<T: Replicated> StateMachine for Typed<T> {
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
         let DecodedQuery { query, mode } = Self::decode_query(self.version, query)?;
         // A query without a mode may wait, too.
-        let may_wait = mode != Some(Mode::Now);
+        let may_wait = mode != Some(QueryMode::Now);
         if may_wait && self.state.waits(&query) { Some(T::watched_prefix(&query)) } else { None }
     }
 
@@ -285,7 +287,7 @@ impl<T: Replicated> StateMachine for Typed<T> {
             let is_builtin = check_result.as_ref().is_ok_and(|report| report.encoding != Encoding::Custom);
             has_builtin_format.store(is_builtin, Ordering::Relaxed);
             let report = check_result?;
-            Ok(Verified { is_converted, ..report })
+            Ok(VerifierReport { is_converted, ..report })
         }))
     }
 

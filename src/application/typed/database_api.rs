@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::encoding::{self, CommandResult, DEPTH_MAX, DecodedQuery, Messages, Mode, QueryResult};
+use super::encoding::{self, CommandResult, DEPTH_MAX, DecodedQuery, Messages, QueryMode, QueryResult};
 use crate::application::state_machine::{Context, DatabaseResult, Rules};
 
 /// The commands and queries of a [`Database`](crate::state_machine::Database), as Rust types.
@@ -120,8 +120,8 @@ pub trait DatabaseApi: Sized {
         let result = match mode {
             // Clients before release 0.1.3 send no mode, and neither does `encode_query`.
             None => QueryResult::Plain(reply),
-            Some(Mode::Watch) if Self::keeps_waiting(&query, &reply) => QueryResult::Waits,
-            Some(Mode::Now | Mode::Watch) => QueryResult::Reply(reply),
+            Some(QueryMode::Watch) if Self::keeps_waiting(&query, &reply) => QueryResult::Waits,
+            Some(QueryMode::Now | QueryMode::Watch) => QueryResult::Reply(reply),
         };
         Ok(result.encode())
     }
@@ -143,7 +143,7 @@ pub trait DatabaseApi: Sized {
     #[must_use]
     fn decode_watch(query: &[u8]) -> Option<Self::Query> {
         let DecodedQuery { query, mode } = encoding::decode_query(query, DEPTH_MAX)?;
-        (mode == Some(Mode::Watch)).then_some(query)
+        (mode == Some(QueryMode::Watch)).then_some(query)
     }
 
     /// Encodes a command as a client sends it, for a test or a simulation.
@@ -177,11 +177,11 @@ impl<A: DatabaseApi> Messages for OnDatabase<A> {
     type Query = A::Query;
     type Reply = A::Reply;
 
-    fn supported() -> Rules {
+    fn supported_rules() -> Rules {
         A::api_rules()
     }
 
-    fn version_for(command: &A::Command) -> u16 {
+    fn needed_version(command: &A::Command) -> u16 {
         A::needs_version(command)
     }
 

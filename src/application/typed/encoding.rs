@@ -3,7 +3,7 @@
 //! ```text
 //!   command          routing prefix │ `TYPED_PREFIX` │ needed version │ payload
 //!   command result   variant of `CommandResult` │ answer
-//!   query            routing prefix │ payload │ `Mode`, optional
+//!   query            routing prefix │ payload │ `QueryMode`, optional
 //!   query result     variant of `QueryResult` │ reply
 //! ```
 //!
@@ -38,10 +38,10 @@ pub trait Messages {
 
     /// Returns the name of the state machine and the versions that this binary supports.
     #[cfg_attr(not(feature = "quic-base"), expect(dead_code, reason = "only a client asks"))]
-    fn supported() -> Rules;
+    fn supported_rules() -> Rules;
 
     /// Returns the lowest version that can apply a command.
-    fn version_for(command: &Self::Command) -> u16;
+    fn needed_version(command: &Self::Command) -> u16;
 
     /// Returns the limit on the nesting of a command or a query, in the latest supported version.
     #[cfg_attr(not(feature = "quic-base"), expect(dead_code, reason = "only a client asks"))]
@@ -74,7 +74,7 @@ impl<A: Serialize> CommandResult<A> {
 
 /// What a query does if it has nothing to report.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) enum Mode {
+pub(crate) enum QueryMode {
     /// It is answered at once.
     Now,
     /// It waits for a change, and is answered with [`QueryResult::Waits`] if that wait times out.
@@ -119,17 +119,17 @@ pub(super) struct CommandParts<'a> {
 pub(super) struct DecodedQuery<Q> {
     pub(super) query: Q,
     /// `None` if the client has sent no mode.
-    pub(super) mode: Option<Mode>,
+    pub(super) mode: Option<QueryMode>,
 }
 
 /// Encodes a command with its prefixes and the version that it needs.
 pub(crate) fn command<T: Messages>(command: &T::Command) -> Result<Bytes, CodecError> {
-    let encoded = codec::try_encode(&(TYPED_PREFIX, T::version_for(command), command))?;
+    let encoded = codec::try_encode(&(TYPED_PREFIX, T::needed_version(command), command))?;
     Ok(own_command(&encoded))
 }
 
 /// Encodes a query with its routing prefix, and with its mode if it has one.
-pub(crate) fn query<T: Messages>(query: &T::Query, mode: Option<Mode>) -> Result<Bytes, CodecError> {
+pub(crate) fn query<T: Messages>(query: &T::Query, mode: Option<QueryMode>) -> Result<Bytes, CodecError> {
     let encoded = match mode {
         Some(mode) => codec::try_encode(&(query, mode))?,
         None => codec::try_encode(query)?,

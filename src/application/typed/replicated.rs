@@ -395,11 +395,11 @@ impl<T: Replicated> Messages for T {
     type Query = T::Query;
     type Reply = T::Reply;
 
-    fn supported() -> Rules {
+    fn supported_rules() -> Rules {
         T::rules()
     }
 
-    fn version_for(command: &T::Command) -> u16 {
+    fn needed_version(command: &T::Command) -> u16 {
         T::needs(command)
     }
 

@@ -13,7 +13,7 @@
 use super::digest;
 use super::format::is_cbor_of;
 use super::replicated::Replicated;
-use crate::application::state_machine::{Encoding, RestoreError, Verified, hash_of_histogram};
+use crate::application::state_machine::{Encoding, RestoreError, VerifierReport, hash_of_histogram};
 use crate::base::codec;
 
 /// Number of times that a load or a save is repeated to find out whether its result varies.
@@ -26,11 +26,11 @@ pub(super) fn check<T: Replicated>(
     version: u16,
     snapshot: &[u8],
     original: Option<T>,
-) -> Result<Verified, RestoreError> {
+) -> Result<VerifierReport, RestoreError> {
     let decoded = T::load(version, snapshot)?;
     if codec::is_encoding_of(&decoded, snapshot) {
         // Case 1 for a snapshot in bincode, which needs no second buffer.
-        return Ok(Verified { encoding: Encoding::Standard, ..Verified::default() });
+        return Ok(VerifierReport { encoding: Encoding::Standard, ..VerifierReport::default() });
     }
     let reencoded = decoded.save(version);
     let encoding = if is_cbor_of(&decoded, &reencoded) {
@@ -41,7 +41,7 @@ pub(super) fn check<T: Replicated>(
         Encoding::Custom
     };
     let content_hash = (encoding == Encoding::Custom).then(|| digest::hash_value(&decoded));
-    let report = Verified { encoding, content_hash, ..Verified::default() };
+    let report = VerifierReport { encoding, content_hash, ..VerifierReport::default() };
     // Case 1.
     if reencoded == snapshot {
         return Ok(report);

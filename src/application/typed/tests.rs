@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::encoding::{CommandResult, TYPED_PREFIX, decode_command_result};
 use super::*;
 use crate::application::kv::own_command;
-use crate::application::state_machine::{Context, Encoding, RestoreError, Rules, StateMachine, Verified};
+use crate::application::state_machine::{
+    Context, Encoding, RestoreError, Rules, StateMachine, VerifierReport,
+};
 use crate::base::id::LogIndex;
 
 /// A counter whose second version can be reset.
@@ -236,11 +238,11 @@ fn round_trip_tells_confused_fields_from_the_order_of_a_hash_map() {
 }
 
 /// Checks a snapshot as a node does. The second check knows the format, and must agree with the first.
-fn verify(state: impl Replicated) -> Result<Verified, RestoreError> {
+fn verify(state: impl Replicated) -> Result<VerifierReport, RestoreError> {
     let machine = Typed::new(state);
     let [first, second] = [(); 2].map(|()| machine.verifier().unwrap().decode(1, &machine.snapshot()));
     assert_eq!(first.is_ok(), second.is_ok());
-    Ok(Verified::of(&second?))
+    Ok(VerifierReport::of(&second?))
 }
 
 /// A state in JSON behind a checksum, whose `load` may round the total.

@@ -39,7 +39,7 @@ use crate::base::time::Instant;
 use crate::node::protocol::request::Direction;
 use crate::node::{Rejection, Reply, Request};
 use crate::partition::replicas::exchange::{
-    Addressed, Exchange, Exchanged, MailboxId, bytes_of, questions_max,
+    Addressed, Exchange, Exchanged, MailboxId, questions_max, record_bytes_of,
 };
 
 /// Time for which a node holds an exchange while it has no answers.
@@ -162,7 +162,7 @@ impl Channel {
     pub(crate) fn submit(&mut self, addressed: Addressed, payload: Option<Payload>) -> u64 {
         self.last_issued_number += 1;
         let tag = self.last_issued_number;
-        self.backlog_bytes += addressed.question.backlog();
+        self.backlog_bytes += addressed.question.backlog_bytes();
         let question = QueuedQuestion { tag, addressed, payload };
         let queue_key =
             self.queued_questions.push(question.addressed.partition, question.payload_bytes(), question);
@@ -186,7 +186,7 @@ impl Channel {
         self.close_question(tag);
         let Some(queue_key) = self.queue_keys_by_tag.remove(&tag) else { return false };
         let Some(unsent_question) = self.queued_questions.remove(queue_key) else { return false };
-        self.backlog_bytes -= unsent_question.addressed.question.backlog();
+        self.backlog_bytes -= unsent_question.addressed.question.backlog_bytes();
         true
     }
 
@@ -216,27 +216,27 @@ impl Channel {
     }
 
     /// Returns the size of the window in bytes.
-    pub(crate) fn limit(&self) -> usize {
+    pub(crate) fn limit_bytes(&self) -> usize {
         match self.direction {
-            Direction::Write => self.window.limit(),
+            Direction::Write => self.window.limit_bytes(),
             Direction::Read => {
                 let round_trip_ms = to_usize(saturating_u64(self.window.round_trip().as_millis()));
                 let read_window_bytes_max = READ_WINDOW_BYTES_PER_ROUND_TRIP_MS
                     .saturating_mul(round_trip_ms)
                     .saturating_add(READ_WINDOW_BASE_BYTES);
-                self.window.limit().min(read_window_bytes_max)
+                self.window.limit_bytes().min(read_window_bytes_max)
             }
         }
     }
 
     /// Returns whether the consumers have asked for less than two windows of records, which is too few to keep the link busy.
-    pub(crate) fn has_capacity(&self) -> bool {
-        self.backlog_bytes < 2 * self.limit()
+    pub(crate) fn can_read_ahead(&self) -> bool {
+        self.backlog_bytes < 2 * self.limit_bytes()
     }
 
     /// Returns the next exchange that is to be sent, with its number.
     pub(crate) fn next_exchange(&mut self, now: Instant) -> Option<(u64, Request)> {
-        let window_bytes = self.limit();
+        let window_bytes = self.limit_bytes();
         let chunk_bytes = window_bytes.div_ceil(CHUNKS_PER_WINDOW);
         let mut exchange_count = 0;
         let mut bytes_in_flight = 0;
@@ -285,10 +285,10 @@ impl Channel {
             payload_bytes += next_question.payload_bytes();
             let QueuedQuestion { tag, mut addressed, payload } = next_question;
             if let Some(payload) = payload {
-                payload.fill(&mut addressed.question);
+                payload.encode_into(&mut addressed.question);
             }
             let is_urgent = addressed.question.is_urgent();
-            let backlog_bytes = addressed.question.backlog();
+            let backlog_bytes = addressed.question.backlog_bytes();
             if is_urgent {
                 self.urgent_question_count += 1;
             }
@@ -296,7 +296,7 @@ impl Channel {
             self.open_questions.insert(tag, OpenQuestion { exchange_number, is_urgent, backlog_bytes });
             questions.push((tag, addressed));
         }
-        let has_batch = questions.iter().any(|(_, addressed)| addressed.question.produce().is_some());
+        let has_batch = questions.iter().any(|(_, addressed)| addressed.question.as_produce().is_some());
         let session = self.session;
         let has_questions = !questions.is_empty();
         self.exchanges_in_flight.insert(
@@ -311,11 +311,16 @@ impl Channel {
         );
         let wait = if has_batch { WRITE_WAIT } else { LONG_POLL_WAIT };
         let exchange = Exchange { session, bytes: saturating_u32(chunk_bytes), wait, questions };
-        (exchange_number, Request::of_exchange(self.direction, &exchange))
+        (exchange_number, Request::from_exchange(self.direction, &exchange))
     }
 
     /// Handles the reply to an exchange, or its failure.
-    pub(crate) fn answered(&mut self, now: Instant, exchange_number: u64, result: Result<Reply, Failure>) {
+    pub(crate) fn handle_exchange_result(
+        &mut self,
+        now: Instant,
+        exchange_number: u64,
+        result: Result<Reply, Failure>,
+    ) {
         let Some(exchange) = self.exchanges_in_flight.remove(&exchange_number) else { return };
         if exchange.session != self.session {
             return;
@@ -357,7 +362,7 @@ impl Channel {
     fn handle_answers(&mut self, now: Instant, exchange: &ExchangeInFlight, reply: Exchanged) {
         let Exchanged { cluster, mailbox, answers } = reply;
         self.window.record_round_trip(now.saturating_since(exchange.sent_at));
-        let reply_bytes: usize = answers.iter().map(|(_, answer)| bytes_of(answer)).sum();
+        let reply_bytes: usize = answers.iter().map(|(_, answer)| record_bytes_of(answer)).sum();
         self.window.acknowledge(now, exchange.payload_bytes + reply_bytes);
         if reply_bytes > 0 {
             // The maximum decays by a sixteenth with each reply that has records.
@@ -392,7 +397,7 @@ impl Channel {
     }
 
     /// Takes the next outcome of a question, with its tag.
-    pub(crate) fn poll(&mut self) -> Option<(u64, Outcome)> {
+    pub(crate) fn pop_outcome(&mut self) -> Option<(u64, Outcome)> {
         self.outcomes.pop_front()
     }
 

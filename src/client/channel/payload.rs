@@ -75,7 +75,7 @@ impl Payload {
 
     /// Encodes the records into the produce request in `question`, which is a request to one partition. Does nothing if it is
     /// another kind of request.
-    pub(crate) fn fill(&self, question: &mut Question) {
+    pub(crate) fn encode_into(&self, question: &mut Question) {
         if let Question::Plain(PartitionRequest::Produce(produce))
         | Question::After(_, produce)
         | Question::Fencing(_, produce) = question

@@ -37,7 +37,7 @@ fn sent(channel: &mut Channel) -> Vec<u64> {
 }
 
 fn empty(mailbox: u64) -> Reply {
-    Reply::of_exchanged(&Exchanged {
+    Reply::from_exchange_reply(&Exchanged {
         cluster: ClusterId::new(1),
         mailbox: (None, mailbox),
         answers: Vec::new(),
@@ -49,10 +49,10 @@ fn idle_reads_of_5000_partitions_hold_one_exchange() {
     let mut channel = channel(Direction::Read, 5000, &idle_read());
     let mut held = VecDeque::from(sent(&mut channel));
     for _ in 0..20 {
-        channel.answered(NOW, held.pop_front().unwrap(), Ok(empty(1)));
+        channel.handle_exchange_result(NOW, held.pop_front().unwrap(), Ok(empty(1)));
         held.extend(sent(&mut channel));
     }
-    assert_eq!((held.len(), channel.open_questions.len(), channel.poll()), (1, 5000, None));
+    assert_eq!((held.len(), channel.open_questions.len(), channel.pop_outcome()), (1, 5000, None));
 }
 
 /// Returns a reply with this many bytes of records for one question.
@@ -62,7 +62,7 @@ fn full(tag: u64, bytes: usize) -> Reply {
     let records = vec![0; bytes].into();
     let batch = Batch { first, epoch, count: 1, stamp: None, time: WallSeconds::UNKNOWN, records };
     let answers = vec![(tag, Ok(Answer::Consumed { high_watermark: batch.end(), batches: vec![batch] }))];
-    Reply::of_exchanged(&Exchanged { cluster: ClusterId::new(1), mailbox: (None, 1), answers })
+    Reply::from_exchange_reply(&Exchanged { cluster: ClusterId::new(1), mailbox: (None, 1), answers })
 }
 
 #[test]
@@ -70,11 +70,11 @@ fn full_reply_opens_the_window_until_the_node_has_no_more_records() {
     let mut channel = channel(Direction::Read, 64, &idle_read());
     let first = sent(&mut channel);
     assert_eq!(first.len(), 1);
-    channel.answered(NOW, first[0], Ok(full(1, channel.limit() / CHUNKS_PER_WINDOW)));
+    channel.handle_exchange_result(NOW, first[0], Ok(full(1, channel.limit_bytes() / CHUNKS_PER_WINDOW)));
     let polls = sent(&mut channel);
     assert_eq!(polls.len(), CHUNKS_PER_WINDOW);
     for number in polls {
-        channel.answered(NOW, number, Ok(empty(1)));
+        channel.handle_exchange_result(NOW, number, Ok(empty(1)));
     }
     assert_eq!(sent(&mut channel).len(), 1);
 }
@@ -83,10 +83,10 @@ fn full_reply_opens_the_window_until_the_node_has_no_more_records() {
 fn one_short_reply_after_a_long_one_does_not_add_polls() {
     let mut channel = channel(Direction::Read, 64, &idle_read());
     let first = sent(&mut channel);
-    channel.answered(NOW, first[0], Ok(full(1, 1_000_000)));
+    channel.handle_exchange_result(NOW, first[0], Ok(full(1, 1_000_000)));
     let polls = sent(&mut channel);
     assert_eq!(polls.len(), 2);
-    channel.answered(NOW, polls[0], Ok(full(2, 200_000)));
+    channel.handle_exchange_result(NOW, polls[0], Ok(full(2, 200_000)));
     assert_eq!(sent(&mut channel).len(), 1);
 }
 
@@ -103,7 +103,7 @@ fn batches_of_all_partitions_share_one_window() {
     let first = sent(&mut channel);
     assert_eq!(first.len(), 3);
     assert!(channel.next_exchange(NOW + Duration::from_secs(3600)).is_none(), "time alone sends nothing");
-    channel.answered(NOW, first[0], Ok(empty(1)));
+    channel.handle_exchange_result(NOW, first[0], Ok(empty(1)));
     assert_eq!(sent(&mut channel).len(), 2);
     assert!(channel.withdraw(64) && !channel.withdraw(1), "only the last one is certainly unsent");
 }
@@ -113,12 +113,12 @@ fn lost_reply_or_new_mailbox_fails_all_open_questions() {
     for outcome in [Ok(empty(2)), Ok(Reply::Unknown), Err(Failure::NotSent(String::new()))] {
         let mut channel = channel(Direction::Read, 3, &idle_read());
         for outcome in [Ok(empty(1)), Ok(Reply::Rejected(Rejection::Busy)), outcome] {
-            assert_eq!(channel.poll(), None);
+            assert_eq!(channel.pop_outcome(), None);
             let (number, _) = channel.next_exchange(NOW + LONG_POLL_WAIT).unwrap();
-            channel.answered(NOW, number, outcome);
+            channel.handle_exchange_result(NOW, number, outcome);
         }
-        let lost =
-            core::iter::from_fn(|| channel.poll()).filter(|(_, (_, it))| matches!(it, Err(Failure::Lost(_))));
+        let lost = core::iter::from_fn(|| channel.pop_outcome())
+            .filter(|(_, (_, it))| matches!(it, Err(Failure::Lost(_))));
         assert_eq!(lost.count(), 3);
     }
 }
@@ -128,7 +128,8 @@ fn queued_questions_fail_if_the_node_is_unreachable() {
     let mut channel = channel(Direction::Read, 3, &idle_read());
     let failure = Failure::NotSent("no connection".to_owned());
     channel.fail_queued(&failure);
-    let outcomes: Vec<_> = core::iter::from_fn(|| channel.poll()).map(|(_, outcome)| outcome).collect();
+    let outcomes: Vec<_> =
+        core::iter::from_fn(|| channel.pop_outcome()).map(|(_, outcome)| outcome).collect();
     assert_eq!(outcomes, vec![(None, Err(failure)); 3]);
     assert!(sent(&mut channel).is_empty());
 }
@@ -145,7 +146,7 @@ fn small_exchanges_of_a_producer_are_limited_in_number() {
         in_flight.extend(sent(&mut channel));
     }
     assert_eq!(in_flight.len(), WRITE_EXCHANGES_MAX);
-    channel.answered(NOW, in_flight[0], Ok(empty(1)));
+    channel.handle_exchange_result(NOW, in_flight[0], Ok(empty(1)));
     assert_eq!(sent(&mut channel).len(), 1);
 }
 

@@ -14,7 +14,7 @@ pub(crate) enum Effect<'a> {
     /// The session with this ID has ended.
     SessionEnd(LogIndex),
     /// The active version of the state machine has changed to this one.
-    Raise(&'a RulesInForce),
+    VersionActivation(&'a RulesInForce),
     /// The timer that the state machine has set has fired on the leader.
     Timer,
 }
@@ -27,7 +27,7 @@ impl<'a> Effect<'a> {
             Call::SessionEnded(session) => Some(Effect::SessionEnd(session)),
             Call::Control(ControlEntry::InForce(rules)) => {
                 let has_version_changed = context.version != version_before;
-                has_version_changed.then_some(Effect::Raise(rules))
+                has_version_changed.then_some(Effect::VersionActivation(rules))
             }
             Call::Control(ControlEntry::Timer) => Some(Effect::Timer),
             Call::Control(_) => None,
@@ -43,7 +43,7 @@ impl<'a> Effect<'a> {
         match self {
             Effect::Command(command) => return machine.try_apply(context, command),
             Effect::SessionEnd(session) => machine.session_ended(context, session),
-            Effect::Raise(activated_rules) => {
+            Effect::VersionActivation(activated_rules) => {
                 // A node halts at a version that its binary does not support, so its state machine is not notified.
                 let is_supported = machine.rules().check(activated_rules).is_ok();
                 if is_supported {

@@ -31,13 +31,13 @@ use self::version::{activate_version, version_of};
 use crate::application::access::Policy;
 use crate::application::state_machine::{Context, Frozen, RestoreError, RulesInForce, StateMachine};
 use crate::base::codec;
-use crate::base::features::{LEASES, SIZED_RINGS, SUSPENDED_IN_DIRECTORY};
+use crate::base::features::{CONFIGURABLE_RING_SIZE, LEASES, SUSPENDED_IN_DIRECTORY};
 use crate::base::id::{ClusterId, LogIndex, NodeId, PeerName};
 use crate::base::primitives::{to_u64, to_usize};
 use crate::cluster_state::directory::Directory;
 use crate::cluster_state::enrollment::Enrollment;
 use crate::cluster_state::lineage::{
-    Coexistence, ForcedRecovery, GenerationInfo, Lineage, Succession, highest_id_of_lost_log,
+    Coexistence, ForcedRecovery, GenerationInfo, Lineage, RecoveryOptions, highest_id_of_lost_log,
 };
 use crate::cluster_state::session::{
     Applied, Call, ClusterTime, ControlEntry, Owners, Sessions, commands_only,
@@ -237,7 +237,7 @@ impl ClusterState {
                         self.coexistence.record(*generation, members.iter().copied());
                     }
                     ControlEntry::SizeRing(virtual_nodes) => {
-                        let is_ring_size_final = feature_level >= SIZED_RINGS;
+                        let is_ring_size_final = feature_level >= CONFIGURABLE_RING_SIZE;
                         if !is_ring_size_final {
                             self.virtual_nodes.get_or_insert(*virtual_nodes);
                         }
@@ -296,20 +296,20 @@ impl ClusterState {
     }
 
     /// Begins the next generation in a forced recovery from the node `survivor`, whose log continues at `resume_index`.
-    /// `succession` has the operator's options. [`keep_only`](Self::keep_only) must follow.
+    /// `options` has the operator's options. [`keep_only`](Self::keep_only) must follow.
     pub(crate) fn begin_generation(
         &mut self,
         resume_index: LogIndex,
         survivor: NodeId,
-        succession: &Succession,
+        options: &RecoveryOptions,
         nonce: u32,
     ) {
         // An independent cluster gets a new ID, unless its feature level is too low for it to have one.
-        if self.id.is_some() && succession.new_id.is_some() {
-            self.id = succession.new_id;
+        if self.id.is_some() && options.new_id.is_some() {
+            self.id = options.new_id;
         }
         let Some(previous_info) = self.generation_info.take() else { return };
-        let generation = previous_info.next_generation(resume_index, succession, nonce);
+        let generation = previous_info.next_generation(resume_index, options, nonce);
         let has_used_join_tokens = self.enrollment != Enrollment::default();
         let had_assigned_ids_before_last_recovery = previous_info
             .forced_recovery
@@ -321,7 +321,7 @@ impl ClusterState {
         } else {
             None
         };
-        let members = self.directory.iter().filter(|(node, _)| succession.members.contains(node));
+        let members = self.directory.iter().filter(|(node, _)| options.members.contains(node));
         let former_members = members.map(|(node, listing)| (node, listing.address.clone())).collect();
         let mut forced_recovery = ForcedRecovery::new(
             previous_info.forced_recovery,
@@ -330,13 +330,13 @@ impl ClusterState {
             former_members,
             last_assigned,
         );
-        if succession.new_id.is_some() {
+        if options.new_id.is_some() {
             // An independent cluster does not look for the members of the one that it was copied from.
             forced_recovery.former_members.clear();
         }
         self.generation_info = Some(GenerationInfo {
             generation,
-            origin: succession.origin,
+            origin: options.origin,
             forced_recovery: Some(forced_recovery),
         });
         self.coexistence = Coexistence::default();
@@ -742,8 +742,8 @@ mod tests {
             state.directory.list(lost, listing);
             let after = Generation::default();
             let members = vec![survivor, lost];
-            let succession = Succession { origin: Origin::Restore, new_id, after, members };
-            state.begin_generation(LogIndex::new(9), survivor, &succession, 0);
+            let options = RecoveryOptions { origin: Origin::Restore, new_id, after, members };
+            state.begin_generation(LogIndex::new(9), survivor, &options, 0);
             assert_eq!(state.id(), Some(id));
             assert_eq!(
                 state.forced_recovery().unwrap().addresses_to_dial(survivor, state.time()).count(),

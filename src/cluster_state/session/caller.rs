@@ -19,7 +19,7 @@ pub(crate) struct CallerInfo {
 
 impl CallerInfo {
     /// Returns whether an entry begins with caller info.
-    pub(crate) fn is_in(entry: &[u8]) -> bool {
+    pub(crate) fn is_prefix_of(entry: &[u8]) -> bool {
         entry.first() == Some(&CALLER_INFO_TAG)
     }
 

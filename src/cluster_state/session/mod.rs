@@ -157,7 +157,7 @@ impl Proposal {
     }
 
     /// Estimates the buffer capacity that [`Proposal::seal_into`] needs, in bytes. A metadata command is not counted.
-    pub(crate) fn sealed_bytes(&self) -> usize {
+    pub(crate) fn estimated_entry_bytes(&self) -> usize {
         self.command().map_or(0, Bytes::len) + ENTRY_OVERHEAD_BYTES
     }
 

@@ -94,7 +94,7 @@ impl Owners {
     }
 
     /// Returns the number of sessions of `owner`, without those that an operator has ended.
-    pub(crate) fn count(&self, owner: &Principal) -> usize {
+    pub(crate) fn session_count(&self, owner: &Principal) -> usize {
         self.session_count_by_owner.get(owner).copied().unwrap_or_default()
     }
 
@@ -110,7 +110,7 @@ impl Owners {
     /// slots that are not reserved. The quota thus shrinks as the table fills.
     pub(super) fn is_at_quota(&self, client: &Principal, free_slots: usize, capacity: usize) -> bool {
         let reserved_slots = capacity / RESERVED_SLOTS_DIVISOR;
-        self.count(client) >= free_slots.saturating_sub(reserved_slots)
+        self.session_count(client) >= free_slots.saturating_sub(reserved_slots)
     }
 
     /// Decides what an entry may do with an open session, and records a new owner or claimant.
@@ -184,5 +184,5 @@ impl Owners {
 
 fn increment_count(session_count_by_owner: &mut SharedMap<Principal, usize>, owner: Principal) {
     let initial_count = || 1;
-    session_count_by_owner.change_or_insert(owner, |count| *count += 1, initial_count);
+    session_count_by_owner.update_or_insert_with(owner, |count| *count += 1, initial_count);
 }

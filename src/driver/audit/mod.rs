@@ -127,12 +127,7 @@ impl AuditLog {
 
     /// Logs the request of a peer without a certificate. `result` is its outcome, or the reason for its refusal.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn record_unauthenticated(
-        &self,
-        address: SocketAddr,
-        request: &str,
-        result: Result<&str, &str>,
-    ) {
+    pub(crate) fn log_unauthenticated(&self, address: SocketAddr, request: &str, result: Result<&str, &str>) {
         let kind = if result.is_ok() { EventKind::Privileged } else { EventKind::Refusal };
         // The peer has no name, so it shares the rate limit of all such peers.
         if let Some(suppressed_count) = self.admit_event(None, kind) {
@@ -213,23 +208,23 @@ fn truncate_and_escape(bytes_max: usize, value: impl fmt::Display) -> String {
 
 /// The origin of requests, with the log in which they are audited.
 #[derive(Debug)]
-pub(crate) struct Source {
+pub(crate) struct RequestSource {
     pub(super) audit: Arc<AuditLog>,
     pub(super) sender: Sender,
     /// `None` for a caller in the node's own process.
     pub(super) address: Option<SocketAddr>,
 }
 
-impl Source {
+impl RequestSource {
     /// Begins the audit of a request. Call it before the request is moved to the node.
-    pub(crate) fn begin(self: &Arc<Source>, request: &Request) -> AuditedRequest {
+    pub(crate) fn begin_audit(self: &Arc<RequestSource>, request: &Request) -> AuditedRequest {
         let Description { text, logged_results } = describe(request);
         AuditedRequest { source: Arc::clone(self), description: text, logged_results, topic_names: None }
     }
 
     /// Logs that a connection was closed because its certificate is not trusted.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn disconnected(self: Arc<Source>, reason: &str) {
+    pub(crate) fn log_untrusted_disconnect(self: Arc<RequestSource>, reason: &str) {
         let connection_attempt = AuditedRequest {
             source: self,
             description: "connect".into(),
@@ -242,7 +237,7 @@ impl Source {
 
 /// A request in progress. A privileged one that is dropped without a reply is logged with an unknown result.
 pub(crate) struct AuditedRequest {
-    source: Arc<Source>,
+    source: Arc<RequestSource>,
     /// The text for the field `request` of the event.
     description: Cow<'static, str>,
     logged_results: LoggedResults,
@@ -291,7 +286,7 @@ impl AuditedRequest {
 
     /// Writes an event for this request, unless the caller's rate limit suppresses it.
     fn write_if_admitted(&self, kind: EventKind, result: Result<&str, &str>) {
-        let Source { audit, sender, address } = &*self.source;
+        let RequestSource { audit, sender, address } = &*self.source;
         if let Some(suppressed_count) = audit.admit_event(Some(sender.principal), kind) {
             let mut description = self.description.to_string();
             if let Some(topic_names) = &self.topic_names {
@@ -318,7 +313,7 @@ fn refusal_reason(reply: &Reply) -> Option<String> {
         return Some("its role does not allow the request".to_owned());
     }
     // The reply to a batch of requests to partitions can deny some of them.
-    reply.denied_question()
+    reply.exchange_denial_reason()
 }
 
 /// Describes the result of a privileged request, or returns `None` if the reply only asks for a retry.
@@ -337,10 +332,10 @@ fn describe_result(logged_results: LoggedResults, reply: &Reply) -> Option<Strin
         Reply::Ordered { answer, .. } if let Err(error) = &**answer => describe_failure(error),
         Reply::Done { at, .. } | Reply::Ordered { at, .. } => format!("done at index {}", at.index),
         Reply::Answer { .. } if logged_results == LoggedResults::AllWithPolicyError => {
-            describe_failure(&reply.node_answer::<PolicyError>()?)
+            describe_failure(&reply.decode_node_reply::<PolicyError>()?)
         }
         Reply::Answer { .. } if logged_results == LoggedResults::AllWithEnrollmentResponse => {
-            match reply.node_answer()? {
+            match reply.decode_node_reply()? {
                 EnrollmentResponse::NeedsProof => return None,
                 EnrollmentResponse::Pending => "pending".to_owned(),
                 EnrollmentResponse::Refused(refusal) => describe_failure(&refusal),
@@ -438,7 +433,7 @@ fn describe_proposal(proposal: &Proposal) -> Description {
                 Description::privileged(format!("create topic {:?}", spec.name))
             }
             // A raise that any client may propose is routine: each one that uses locks or watches asks for it once.
-            Command::SetFeatureLevel { .. } if Rank::to_propose(proposal) == Rank::Client => {
+            Command::SetFeatureLevel { .. } if Rank::needed_for_proposal(proposal) == Rank::Client => {
                 Description::ordinary("raise the feature level")
             }
             other => {

@@ -39,7 +39,7 @@ impl TopicNames {
 
     /// Stores the names from the reply to the lookup. Any other reply, such as a rejection, leaves them unset.
     pub(in crate::driver) fn on_reply(&self, reply: &Reply) {
-        if let Some(AccessAnswer::TopicNames(names)) = reply.node_answer() {
+        if let Some(AccessAnswer::TopicNames(names)) = reply.decode_node_reply() {
             // There is only one lookup, so the names are not set yet.
             let _ = self.names.set(names);
         }

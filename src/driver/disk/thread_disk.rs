@@ -217,7 +217,7 @@ impl Disk for ThreadDisk {
         let (input_sender, input_receiver) = oneshot::channel();
         let input_if_not_run = job.failed();
         self.threads.start_job(job.uses_state_machine(), move |should_continue| {
-            let _ = input_sender.send(job.run_or_fail(should_continue));
+            let _ = input_sender.send(job.run_catching_panic(should_continue));
         });
         Box::pin(async move { input_receiver.await.unwrap_or(input_if_not_run) })
     }

@@ -144,13 +144,13 @@ impl Reply {
     /// Returns the reason why [`Request::change_policy`] or [`Request::end_sessions`] has changed nothing.
     #[must_use]
     pub fn policy_error(&self) -> Option<PolicyError> {
-        self.node_answer()
+        self.decode_node_reply()
     }
 
     /// Decodes the reply to [`Request::sessions`].
     #[must_use]
     pub fn sessions(&self) -> Option<SessionPage> {
-        let AccessAnswer::Sessions(page) = self.node_answer()? else { return None };
+        let AccessAnswer::Sessions(page) = self.decode_node_reply()? else { return None };
         Some(page)
     }
 }

@@ -79,7 +79,7 @@ impl BackgroundJob {
     }
 
     /// Runs the job. If it panics, returns the same input as [`failed`](BackgroundJob::failed).
-    pub(crate) fn run_or_fail(self, should_continue: &mut dyn FnMut() -> bool) -> Input {
+    pub(crate) fn run_catching_panic(self, should_continue: &mut dyn FnMut() -> bool) -> Input {
         let result_if_not_run = self.work.result_if_not_run();
         let result = catch_panic(|| self.work.run(should_continue)).unwrap_or(result_if_not_run);
         compat::job::encode(result, self.node)

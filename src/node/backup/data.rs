@@ -26,7 +26,7 @@ pub(crate) enum ExportRequest {
 /// The status of an export job, which is also the answer to the client. It is followed by bytes, called "the data" below.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum ExportResult {
-    /// The export has begun. In the answer, the data is a [`Source`].
+    /// The export has begun. In the answer, the data is a [`ExportSource`].
     Opened,
     /// The data is the next fragment of an encoded [`StatePart`]. `ends_part` is set in the last fragment of the part.
     Fragment { ends_part: bool },
@@ -60,7 +60,7 @@ impl ExportOutput {
 
 /// The node that exports its state, and the extent of that state.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct Source {
+pub(crate) struct ExportSource {
     pub(crate) node: NodeId,
     /// The node's record of how it bootstrapped or joined its cluster.
     pub(crate) standing: FormationState,
@@ -132,7 +132,7 @@ impl Export {
     pub(in crate::node) fn read(&mut self, fragment_number: u64, part_bytes: usize) -> ExportOutput {
         if self.next_fragment_number == Some(fragment_number) {
             let output = self.next_fragment(part_bytes).unwrap_or_else(|error| {
-                let is_revoked = self.database.as_ref().is_some_and(Archive::is_dropped);
+                let is_revoked = self.database.as_ref().is_some_and(Archive::is_revoked);
                 let result = if is_revoked { ExportResult::Revoked } else { ExportResult::Failed };
                 ExportOutput { result, data: error.message.into() }
             });
@@ -169,7 +169,7 @@ impl Export {
         // Even an empty slice of the snapshot would keep its whole buffer alive.
         self.snapshot = Bytes::new();
         if let Some(unread_entries) = &mut self.entries
-            && let Some(entries) = unread_entries.take(part_bytes)
+            && let Some(entries) = unread_entries.next_batch(part_bytes)
         {
             return Ok(Some(StatePart::Entries(entries)));
         }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::data::{Export, ExportOutput, ExportRequest, ExportResult, Source};
+use super::data::{Export, ExportOutput, ExportRequest, ExportResult, ExportSource};
 use crate::base::codec;
 use crate::base::id::{LogIndex, RequestId};
 use crate::base::primitives::{lock, to_usize};
@@ -182,19 +182,23 @@ impl Exports {
 /// Adds the node's snapshot and the committed entries after it to an opened export.
 ///
 /// Returns `None` if the required entry is not committed here yet, or if the view of the database may be older than the snapshot.
-fn pin_snapshot_and_entries(cx: &mut Context, export_id: u64, session: &ExportSession) -> Option<Source> {
+fn pin_snapshot_and_entries(
+    cx: &mut Context,
+    export_id: u64,
+    session: &ExportSession,
+) -> Option<ExportSource> {
     let raft = cx.raft.as_ref()?;
     let snapshot = cx.snapshot.as_ref()?;
     let is_view_outdated = snapshot.at != session.snapshot_position || cx.lacks_state;
     if cx.has_database && is_view_outdated {
         return None;
     }
-    let entries = raft.committed_after(snapshot.at.index)?;
+    let entries = raft.committed_entries_after(snapshot.at.index)?;
     let last_index = entries.last();
     if last_index < session.required_index {
         return None;
     }
-    let source = Source {
+    let source = ExportSource {
         node: cx.config.id,
         standing: cx.formation.standing().clone(),
         snapshot: snapshot.at,

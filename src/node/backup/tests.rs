@@ -98,7 +98,7 @@ fn read_error_fails_the_export_and_is_reported_without_halting_the_node() {
     let stored = Stored::open(Unreadable::default()).unwrap();
     stored
         .handle()
-        .maintain(Maintenance { check_up_to_index: Some(BIRTH.index), ..Maintenance::default() })
+        .maintain(Maintenance { gap_check_last_index: Some(BIRTH.index), ..Maintenance::default() })
         .unwrap();
     node.core.cx.jobs.database = Some(stored.handle().clone());
     ask(&mut node, BEGIN);

@@ -57,7 +57,7 @@ pub(super) fn encode_redacted(bytes: &[u8]) -> Option<Bytes> {
 }
 
 impl Request {
-    pub(crate) fn of_exchange(direction: Direction, exchange: &Exchange) -> Request {
+    pub(crate) fn from_exchange(direction: Direction, exchange: &Exchange) -> Request {
         let kind = match direction {
             Direction::Write => WRITE_EXCHANGE,
             Direction::Read => READ_EXCHANGE,
@@ -76,13 +76,13 @@ impl Request {
         epoch: LeaderEpoch,
         question: Question,
     ) -> Request {
-        let direction = if question.is_of_producer() { Direction::Write } else { Direction::Read };
+        let direction = if question.is_from_producer() { Direction::Write } else { Direction::Read };
         // A tag correlates an answer with its question, so any value will do for a single question.
         let tag = 1;
         let questions = vec![(tag, Addressed { partition, epoch, question })];
         let reply_bytes_max = 1024 * 1024;
         let exchange = Exchange { session, bytes: reply_bytes_max, wait: Duration::from_secs(1), questions };
-        Request::of_exchange(direction, &exchange)
+        Request::from_exchange(direction, &exchange)
     }
 
     /// Decodes the exchange that this request carries.
@@ -111,7 +111,7 @@ impl Request {
 }
 
 impl Reply {
-    pub(crate) fn of_exchanged(exchanged: &Exchanged) -> Reply {
+    pub(crate) fn from_exchange_reply(exchanged: &Exchanged) -> Reply {
         let has_denial = exchanged
             .answers
             .iter()
@@ -122,7 +122,7 @@ impl Reply {
 
     /// Returns the reason for the first denial in the reply to an exchange, if there is one.
     #[cfg(feature = "driver-core")]
-    pub(crate) fn denied_question(&self) -> Option<String> {
+    pub(crate) fn exchange_denial_reason(&self) -> Option<String> {
         if !matches!(self, Reply::Answer { applied: HAS_DENIAL, .. }) {
             return None;
         }
@@ -137,11 +137,11 @@ impl Reply {
     /// Returns whether this is the reply to a request to partitions: see [`Request::is_of_records`].
     #[must_use]
     pub fn is_of_records(&self) -> bool {
-        matches!(self, Reply::Told(_)) || self.is_exchanged()
+        matches!(self, Reply::Told(_)) || self.is_exchange_reply()
     }
 
     /// Returns whether this is the reply to an exchange.
-    pub(crate) fn is_exchanged(&self) -> bool {
+    pub(crate) fn is_exchange_reply(&self) -> bool {
         matches!(self, Reply::Answer { answer, .. } if envelope::kind(answer) == Some(EXCHANGE_REPLY))
     }
 
@@ -150,6 +150,6 @@ impl Reply {
     #[must_use]
     pub fn exchanged(&self) -> Option<Exchanged> {
         let Reply::Answer { answer, .. } = self else { return None };
-        if self.is_exchanged() { decode(answer) } else { None }
+        if self.is_exchange_reply() { decode(answer) } else { None }
     }
 }

@@ -14,8 +14,8 @@ use crate::node::protocol::request::AccessAnswer;
 pub(super) fn encode_policy(policy: &Policy) -> Bytes {
     let mut base_policy = policy.clone();
     // Each call removes the grants that need at least the given feature level, and returns the changes that add them.
-    let produce_grants = base_policy.split_off(PRODUCE_GRANTS);
-    let exact_grants = base_policy.split_off(ACCESS_CHANGES);
+    let produce_grants = base_policy.split_off_grants(PRODUCE_GRANTS);
+    let exact_grants = base_policy.split_off_grants(ACCESS_CHANGES);
     if !produce_grants.is_empty() {
         envelope::encode(&(base_policy, exact_grants, produce_grants))
     } else if !exact_grants.is_empty() {
@@ -29,7 +29,7 @@ pub(super) fn encode_policy(policy: &Policy) -> Bytes {
 pub(super) fn encode_answer(answer: &AccessAnswer) -> Bytes {
     let AccessAnswer::OwnGrants(Some(grants)) = answer else { return envelope::encode(answer) };
     let (lower_level_grants, produce_grants): (Vec<Grant>, Vec<Grant>) =
-        grants.iter().cloned().partition(|grant| grant.level() < PRODUCE_GRANTS);
+        grants.iter().cloned().partition(|grant| grant.required_level() < PRODUCE_GRANTS);
     if produce_grants.is_empty() {
         return envelope::encode(answer);
     }
@@ -39,27 +39,27 @@ pub(super) fn encode_answer(answer: &AccessAnswer) -> Bytes {
 impl Reply {
     /// Decodes the result of [`encode_policy`].
     pub(in crate::node) fn decode_policy(&self) -> Option<Policy> {
-        // Decoding ignores trailing bytes, so the longest form must be tried first. `join` reverses `split_off`.
+        // Decoding ignores trailing bytes, so the longest form must be tried first. `join` reverses `split_off_grants`.
         if let Some((mut policy, exact_grants, produce_grants)) =
-            self.node_answer::<(Policy, Vec<Change>, Vec<Change>)>()
+            self.decode_node_reply::<(Policy, Vec<Change>, Vec<Change>)>()
         {
-            policy.join(&exact_grants);
-            policy.join(&produce_grants);
+            policy.rejoin_grants(&exact_grants);
+            policy.rejoin_grants(&produce_grants);
             return Some(policy);
         }
-        if let Some((mut policy, exact_grants)) = self.node_answer::<(Policy, Vec<Change>)>() {
-            policy.join(&exact_grants);
+        if let Some((mut policy, exact_grants)) = self.decode_node_reply::<(Policy, Vec<Change>)>() {
+            policy.rejoin_grants(&exact_grants);
             return Some(policy);
         }
-        self.node_answer::<Policy>()
+        self.decode_node_reply::<Policy>()
     }
 
     /// Decodes the result of [`encode_answer`].
     #[cfg(any(test, feature = "quic-base"))]
-    pub(crate) fn access_answer(&self) -> Option<AccessAnswer> {
-        let answer = self.node_answer()?;
+    pub(crate) fn decode_access_answer(&self) -> Option<AccessAnswer> {
+        let answer = self.decode_node_reply()?;
         let AccessAnswer::OwnGrants(Some(mut grants)) = answer else { return Some(answer) };
-        if let Some((_, produce_grants)) = self.node_answer::<(AccessAnswer, Vec<Grant>)>() {
+        if let Some((_, produce_grants)) = self.decode_node_reply::<(AccessAnswer, Vec<Grant>)>() {
             grants.extend(produce_grants);
         }
         Some(AccessAnswer::OwnGrants(Some(grants)))
@@ -96,7 +96,7 @@ mod tests {
         assert!(own(&grants).starts_with(&own(&grants[..2])));
         for grants in [&grants[..1], &grants[..2], &grants[2..], &grants[..]] {
             assert_eq!(reply(encode_policy(&policy(grants))).decode_policy(), Some(policy(grants)));
-            assert_matches!(reply(own(grants)).access_answer(), Some(AccessAnswer::OwnGrants(Some(own))) if own == grants);
+            assert_matches!(reply(own(grants)).decode_access_answer(), Some(AccessAnswer::OwnGrants(Some(own))) if own == grants);
         }
     }
 }

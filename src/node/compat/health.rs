@@ -46,7 +46,7 @@ impl Health {
     /// Returns `None` if the node's release does not know the request, or if the node has rejected the request for a reason that
     /// says nothing about its health.
     #[cfg(any(test, feature = "storage"))]
-    pub(crate) fn of_reply(reply: &Reply) -> Option<Health> {
+    pub(crate) fn from_reply(reply: &Reply) -> Option<Health> {
         // Earlier releases reject the request until they belong to a cluster.
         if *reply == Reply::Rejected(Rejection::NotFormed) {
             // These are the three mandatory fields. The text is not needed, because this release knows the reason.
@@ -57,7 +57,7 @@ impl Health {
                 &Fields::default().with(&ready).with(&no_ready_text).with(&unreadable_state),
             );
         }
-        let (_, fields): (MachineStatus, Fields) = reply.node_answer()?;
+        let (_, fields): (MachineStatus, Fields) = reply.decode_node_reply()?;
         Health::from_fields(&fields)
     }
 
@@ -189,7 +189,7 @@ impl Vitals {
 impl Reply {
     /// Appends the vitals as the last field, if this is the reply to a request for the health.
     pub(crate) fn add_vitals(&mut self, vitals: &Vitals) {
-        if let Some((status, fields)) = self.node_answer::<(MachineStatus, Fields)>()
+        if let Some((status, fields)) = self.decode_node_reply::<(MachineStatus, Fields)>()
             && let Reply::Answer { answer, .. } = self
         {
             *answer = super::envelope::encode(&(status, fields.with(&vitals.to_fields())));

@@ -65,7 +65,7 @@ impl From<MessageWithLineage> for Message {
 #[cfg(feature = "quic-base")]
 impl Message {
     /// Returns the announcement with which `node` begins a stream. It wraps no message.
-    pub(crate) fn announcing_lineage(node: NodeId, lineage: Lineage) -> Message {
+    pub(crate) fn lineage_announcement(node: NodeId, lineage: Lineage) -> Message {
         encode_announcement(node, lineage, None)
     }
 

@@ -24,7 +24,7 @@ pub(in crate::node) fn encode(reply: &NodeReply<'_>, applied: LogIndex) -> Reply
         NodeReply::Moves(reassignments) => envelope::encode(reassignments),
         NodeReply::PolicyError(error) => envelope::encode(error),
         // The reply to a batch of partition requests uses the field `applied` for another purpose.
-        NodeReply::Exchanged(exchange_reply) => return Reply::of_exchanged(exchange_reply),
+        NodeReply::Exchanged(exchange_reply) => return Reply::from_exchange_reply(exchange_reply),
     };
     Reply::Answer { applied, answer }
 }
@@ -33,14 +33,16 @@ impl Reply {
     /// Decodes the value in an encoded [`NodeReply`]. Trailing bytes are ignored, so `T` may be just the first of several values.
     ///
     /// Returns `None` for any other reply, such as that of a release which does not know the request.
-    pub(crate) fn node_answer<T: DeserializeOwned>(&self) -> Option<T> {
+    pub(crate) fn decode_node_reply<T: DeserializeOwned>(&self) -> Option<T> {
         let Reply::Answer { answer, .. } = self else { return None };
         envelope::decode(answer)
     }
 
     /// Decodes [`NodeReply::Exported`] into its result and the exported bytes.
     #[cfg(any(test, feature = "storage"))]
-    pub(crate) fn exported(&self) -> Option<(crate::node::backup::data::ExportResult, bytes::Bytes)> {
+    pub(crate) fn decode_export_reply(
+        &self,
+    ) -> Option<(crate::node::backup::data::ExportResult, bytes::Bytes)> {
         let Reply::Answer { answer, .. } = self else { return None };
         let (tagged, data) = Tagged::decode_with_data(answer)?;
         let Tagged::Exported(_export_id, result) = tagged else { return None };

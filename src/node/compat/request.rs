@@ -40,7 +40,7 @@ fn decode_envelope(query: &[u8]) -> RemoteRequest {
         // exchange must contain only requests of producers, and a read exchange none.
         let is_write = direction == Direction::Write;
         let has_wrong_direction =
-            exchange.questions.iter().any(|(_tag, request)| request.question.is_of_producer() != is_write);
+            exchange.questions.iter().any(|(_tag, request)| request.question.is_from_producer() != is_write);
         return if has_wrong_direction {
             RemoteRequest::Illegal
         } else {
@@ -109,13 +109,13 @@ impl NodeRequest {
 
 impl From<NodeRequest> for Request {
     fn from(request: NodeRequest) -> Request {
-        Request::of_encoded(request.encode())
+        Request::from_encoded(request.encode())
     }
 }
 
 impl Request {
     /// Wraps the result of [`NodeRequest::encode`] in its carrier.
-    pub(crate) fn of_encoded(bytes: Bytes) -> Request {
+    pub(crate) fn from_encoded(bytes: Bytes) -> Request {
         Request::QueryStale { query: bytes }
     }
 

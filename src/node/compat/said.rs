@@ -154,12 +154,12 @@ impl Playback {
     }
 
     /// Returns whether the query ran on a frozen copy, and consumes the value that says so.
-    pub(crate) fn is_frozen_query(&self) -> bool {
+    pub(crate) fn take_frozen_query(&self) -> bool {
         self.take_if(|value| *value == Said::Restored(Ok(()))).is_some()
     }
 
     /// Returns whether the query waited for a change, and consumes the value that says so.
-    pub(crate) fn is_waiting_query(&self) -> bool {
+    pub(crate) fn take_waiting_query(&self) -> bool {
         self.take_if(|value| matches!(value, Said::State(_))).is_some()
     }
 

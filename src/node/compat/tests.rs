@@ -115,7 +115,7 @@ fn requests_keep_their_bytes() {
         ("write-exchange", Direction::Write, exchange(produce())),
         ("read-exchange", Direction::Read, exchange(Question::Plain(PartitionRequest::Offsets))),
     ] {
-        let released = golden.check(name, &Request::of_exchange(direction, &exchange));
+        let released = golden.check(name, &Request::from_exchange(direction, &exchange));
         assert_eq!(released.direction(), Some(direction));
         assert_eq!(RemoteRequest::from(released), RemoteRequest::Exchange(direction, exchange));
     }
@@ -127,7 +127,7 @@ fn replies_keep_their_bytes() {
     let mut golden = Golden::of("reply");
     let released_health: Reply = codec::decode(&golden.take("health")).unwrap();
     let mut check = |name, reply: NodeReply<'_>| golden.check(name, &reply::encode(&reply, INDEX));
-    assert_eq!(check("empty", NodeReply::Empty).node_answer(), Some(()));
+    assert_eq!(check("empty", NodeReply::Empty).decode_node_reply(), Some(()));
     let status = MachineStatus {
         rules: Rules::new("shop", 1..=2),
         in_force: None,
@@ -156,21 +156,24 @@ fn replies_keep_their_bytes() {
         vitals: None,
     };
     // The health has gained fields at its end, which a release skips.
-    let fields = |reply: &Reply| reply.node_answer::<(MachineStatus, Vec<Vec<u8>>)>().unwrap().1;
+    let fields = |reply: &Reply| reply.decode_node_reply::<(MachineStatus, Vec<Vec<u8>>)>().unwrap().1;
     let reply = reply::encode(&NodeReply::Health(&status, &health), INDEX);
     assert!(fields(&reply).starts_with(&fields(&released_health)));
     assert_eq!(
-        (released_health.node_answer(), Health::of_reply(&released_health)),
+        (released_health.decode_node_reply(), Health::from_reply(&released_health)),
         (Some(status), Some(health))
     );
     let pending = EnrollmentResponse::Pending;
-    assert_eq!(check("enrollment", NodeReply::Enrollment(&pending)).node_answer(), Some(pending));
+    assert_eq!(check("enrollment", NodeReply::Enrollment(&pending)).decode_node_reply(), Some(pending));
     let reply =
         check("exported", NodeReply::Exported { export_id: 9, result: ExportResult::Opened, data: b"data" });
-    assert_eq!(reply.exported(), Some((ExportResult::Opened, "data".into())));
-    assert_eq!(check("policy", NodeReply::Policy(&Policy::default())).node_answer(), Some(Policy::default()));
+    assert_eq!(reply.decode_export_reply(), Some((ExportResult::Opened, "data".into())));
+    assert_eq!(
+        check("policy", NodeReply::Policy(&Policy::default())).decode_node_reply(),
+        Some(Policy::default())
+    );
     let error = PolicyError::FeatureLevel;
-    assert_eq!(check("policy-error", NodeReply::PolicyError(&error)).node_answer(), Some(error));
+    assert_eq!(check("policy-error", NodeReply::PolicyError(&error)).decode_node_reply(), Some(error));
     for (name, error) in [
         ("exchanged", PartitionRequestError::Busy),
         ("exchanged-with-denial", PartitionRequestError::Denied("no grant".to_owned())),
@@ -413,7 +416,7 @@ fn exchange_whose_questions_contradict_its_direction_is_illegal() {
     for (direction, question) in
         [(Direction::Read, produce()), (Direction::Write, Question::Delete(Offset::new(1)))]
     {
-        let request = Request::of_exchange(direction, &exchange(question));
+        let request = Request::from_exchange(direction, &exchange(question));
         assert_eq!(RemoteRequest::from(request), RemoteRequest::Illegal, "{direction:?}");
     }
 }
@@ -423,7 +426,7 @@ fn other_replies_are_not_decoded_as_exports() {
     let answer = Tagged::Enroll(EnrollmentRequest::Tokens).encode_with_data(b"data");
     assert!(Tagged::decode_with_data(&answer).is_some());
     for reply in [Reply::Rejected(Rejection::Busy), Reply::Answer { applied: INDEX, answer }] {
-        assert_eq!(reply.exported(), None, "{reply:?}");
+        assert_eq!(reply.decode_export_reply(), None, "{reply:?}");
     }
 }
 

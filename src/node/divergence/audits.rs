@@ -6,7 +6,7 @@
 //! ```
 //!
 //! An audit costs each node as much processor time as a snapshot, so the time between two grows with the state. A node
-//! skips an audit while it is still busy with the last one, or far behind. Audits need feature level [`AUDITS`].
+//! skips an audit while it is still busy with the last one, or far behind. Audits need feature level [`STATE_AUDITS`].
 
 use core::time::Duration;
 
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::state_hash;
 use crate::application::state_machine::RestoreError;
 use crate::application::state_machine::stored::{DatabaseReader, RowDigest, RowHasher};
-use crate::base::features::AUDITS;
+use crate::base::features::STATE_AUDITS;
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
@@ -235,7 +235,7 @@ impl Audits {
 impl Part for Audits {
     /// Returns the time at which this leader appends an audit. That is sooner if the state may have come near its limit.
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        if !self.is_audit_needed || !cx.is_leader() || cx.metadata().feature_level() < AUDITS {
+        if !self.is_audit_needed || !cx.is_leader() || cx.metadata().feature_level() < STATE_AUDITS {
             return None;
         }
         let Some(last_started_at) = self.last_started_at else { return Some(cx.now) };

@@ -51,23 +51,23 @@ impl Fingerprint {
         fingerprints
     }
 
-    pub(crate) fn has_answers(&self) -> bool {
+    pub(crate) fn has_answers_hash(&self) -> bool {
         self.hashes.answers.is_some()
     }
 
-    pub(crate) fn has_state(&self) -> bool {
+    pub(crate) fn has_state_hash(&self) -> bool {
         self.hashes.state.is_some()
     }
 
     /// Returns whether the answers in the same range are known to differ.
-    pub(crate) fn has_other_answers(&self, other: &Fingerprint) -> bool {
+    pub(crate) fn answers_differ_from(&self, other: &Fingerprint) -> bool {
         let Some(own_hash) = self.hashes.answers else { return false };
         let Some(other_hash) = other.hashes.answers else { return false };
         own_hash != other_hash
     }
 
     /// Returns whether the states are known to differ in more than the order of their bytes.
-    pub(crate) fn has_other_state(&self, other: &Fingerprint) -> bool {
+    pub(crate) fn state_differs_from(&self, other: &Fingerprint) -> bool {
         let feature_level = self.feature_level.min(other.feature_level);
         let Some(own_hash) = self.hashes.state else { return false };
         let Some(other_hash) = other.hashes.state else { return false };

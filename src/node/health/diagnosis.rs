@@ -149,7 +149,7 @@ impl Diagnosis {
         readiness: Result<(), NotReady>,
         other_problems: impl Iterator<Item = Problem>,
     ) {
-        self.next_review_at = cx.now.next_period(cx.election_timeout_max());
+        self.next_review_at = cx.now.next_periodic_run(cx.election_timeout_max());
         if self.last_write_at + cx.election_timeout_max() * FORGET_WRITES_AFTER_REVIEWS <= cx.now {
             // Older writes no longer count. With zeros in their place, the disk is slow again only after further slow writes.
             self.write_durations[1..].fill(Duration::ZERO);

@@ -237,7 +237,7 @@ impl<S> Node<S> {
 
     /// From now on, a pause of the process restarts the wait before a bootstrap, as in a [`NodeMachine`](crate::node::NodeMachine).
     pub(crate) fn enable_pause_detection(&mut self) {
-        self.core.cx.formation.detect_pauses();
+        self.core.cx.formation.enable_pause_detection();
     }
 
     /// Allows queries to wait for a change, as [`NodeMachine`](crate::node::NodeMachine) does.

@@ -60,7 +60,7 @@ impl NodeJob {
                 let result = store_guard.perform(|| Ok(store_guard.save_detached(&snapshot)));
                 save_result_to_input(result.flatten())
             }
-            JobWork::Background(job) => job.run_or_fail(should_continue),
+            JobWork::Background(job) => job.run_catching_panic(should_continue),
         });
         NodeInput::from_result(self.receipt, Some(input))
     }

@@ -160,7 +160,7 @@ impl ReplicaHost {
             }
             Delta::Topic(topic) | Delta::TopicGone(topic) => {
                 if let Some(replicas) = &self.replicas {
-                    changed_partitions.extend(replicas.of_topic(*topic));
+                    changed_partitions.extend(replicas.partitions_of_topic(*topic));
                 }
                 let partition_count = metadata.topic(*topic).map_or(0, |record| record.partitions.len());
                 let topic_partitions =
@@ -178,7 +178,7 @@ impl ReplicaHost {
         };
         let budget = Knob::PartitionsPerStep.or(REPLICAS_PER_TURN) - *replicas_in_turn;
         // To settle is to do the pending work of the replicas, which produces their outputs.
-        let used_budget = replicas.settle_some(cx.now, budget);
+        let used_budget = replicas.settle_with_budget(cx.now, budget);
         *replicas_in_turn += used_budget;
         let mut has_proposed = false;
         while let Some(action) = replicas.poll_action() {
@@ -225,7 +225,7 @@ impl ReplicaHost {
         let ReplicaHost { replicas: Some(replicas), bytes_to_delete, freeing_index, .. } = self else {
             return false;
         };
-        let deleted_bytes = replicas.take_deleted();
+        let deleted_bytes = replicas.take_deleted_bytes();
         cx.bytes_since_snapshot = cx.bytes_since_snapshot.saturating_add(deleted_bytes);
         if let Some(missing_bytes) = bytes_to_delete {
             *missing_bytes = missing_bytes.saturating_sub(deleted_bytes);
@@ -347,7 +347,7 @@ impl ReplicaHost {
 
     /// Tells the replicas that a disk read has failed. Returns the position at which it began.
     pub(in crate::node) fn handle_read_failure(&mut self, id: ReadId) -> Option<(PartitionId, Offset)> {
-        self.replicas.as_mut()?.handle_unreadable(id)
+        self.replicas.as_mut()?.handle_read_failure(id)
     }
 }
 
@@ -495,7 +495,7 @@ fn answer_exchanges(cx: &mut Context, replicas: &mut Replicas, readers: &mut Wai
         let may_read = |id: RequestId, partition: PartitionId| {
             readers.exchanges.get(&id).is_some_and(|sender| may_still_read(cx, sender, partition))
         };
-        let Some((id, exchange_reply)) = replicas.poll_exchanged(may_read) else { break };
+        let Some((id, exchange_reply)) = replicas.poll_exchange_reply(may_read) else { break };
         readers.exchanges.remove(&id);
         cx.reply(id, cx.encode_node_reply(&NodeReply::Exchanged(&exchange_reply)));
     }

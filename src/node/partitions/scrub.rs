@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::time::Instant;
 use crate::node::Integrity;
-use crate::partition::upkeep::{SCRUB_RATE, Scrubbed};
+use crate::partition::upkeep::{DEFAULT_SCRUB_RATE, Scrubbed};
 
 /// Time from the start of a node to the first step. The disk is busy with catching up meanwhile.
 const INITIAL_DELAY: Duration = Duration::from_secs(10);
@@ -44,7 +44,11 @@ pub(super) struct Scrub {
 
 impl Scrub {
     pub(super) fn start(now: Instant) -> Scrub {
-        Scrub { next_step_at: Some(now + INITIAL_DELAY), bytes_per_second: SCRUB_RATE, ..Scrub::default() }
+        Scrub {
+            next_step_at: Some(now + INITIAL_DELAY),
+            bytes_per_second: DEFAULT_SCRUB_RATE,
+            ..Scrub::default()
+        }
     }
 
     /// Changes the rate, and makes the next step due at once. A rate of zero cancels the next step instead, unless that step is due
@@ -118,17 +122,18 @@ mod tests {
 
     #[test]
     fn pauses_follow_the_rate_except_for_suspected_damage() {
-        let step = Scrubbed { bytes: 2 * SCRUB_RATE, ..Scrubbed::default() };
+        let step = Scrubbed { bytes: 2 * DEFAULT_SCRUB_RATE, ..Scrubbed::default() };
         let delay = |bytes_per_second, step: &Scrubbed| {
             let mut scrub = Scrub { bytes_per_second, ..Scrub::default() };
             scrub.end_step(Instant::ORIGIN, Some(step));
             scrub.next_step_at.map(|due_at| due_at.saturating_since(Instant::ORIGIN).as_secs())
         };
         assert_eq!(
-            [SCRUB_RATE, SCRUB_RATE / 4, 0].map(|bytes_per_second| delay(bytes_per_second, &step)),
+            [DEFAULT_SCRUB_RATE, DEFAULT_SCRUB_RATE / 4, 0]
+                .map(|bytes_per_second| delay(bytes_per_second, &step)),
             [Some(2), Some(8), None]
         );
-        assert_eq!(delay(SCRUB_RATE, &Scrubbed { ends_pass: true, ..step.clone() }), Some(32));
+        assert_eq!(delay(DEFAULT_SCRUB_RATE, &Scrubbed { ends_pass: true, ..step.clone() }), Some(32));
         assert_eq!(delay(0, &Scrubbed { has_suspects: true, ..step }), Some(1));
     }
 }

@@ -17,7 +17,7 @@ use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::context::Context;
 use crate::node::parts::Part;
-use crate::partition::controller::{DiskQuery, DiskReport, LogReport, QUERIED_MAX};
+use crate::partition::controller::{DiskQuery, DiskReport, LogReport, QUERIED_PARTITIONS_MAX};
 use crate::partition::replicas::Replicas;
 use crate::partition::upkeep::{Capacity, Space, Upkeep};
 
@@ -27,7 +27,7 @@ const RETRY_AFTER_BYTES: u64 = 64 * 1024 * 1024;
 /// The schedule of the measurements, and the latest result.
 ///
 /// The schedule runs on written bytes, not on time. A *position* is the total size in bytes of the records that this process has
-/// written: see [`Replicas::written_total`].
+/// written: see [`Replicas::total_written_bytes`].
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct DiskSpace {
     /// Position at which the next measurement is due.
@@ -60,7 +60,7 @@ impl DiskSpace {
 
     /// Begins a measurement if one is due.
     pub(in crate::node) fn advance(&mut self, replicas: &Replicas) {
-        let start_position = replicas.written_total();
+        let start_position = replicas.total_written_bytes();
         let is_due = start_position >= self.next_measurement_position || self.is_query_waiting;
         if self.is_measuring() || !is_due {
             return;
@@ -108,8 +108,8 @@ impl DiskSpace {
     /// Handles a query of the controller. It waits for a new measurement only if the driver and the store have supplied one before.
     pub(in crate::node) fn handle_query(&mut self, from: NodeId, mut query: DiskQuery) {
         // These are the partitions that this node leads, and those that are being copied to it.
-        query.led.truncate(QUERIED_MAX);
-        query.incoming.truncate(QUERIED_MAX);
+        query.led.truncate(QUERIED_PARTITIONS_MAX);
+        query.incoming.truncate(QUERIED_PARTITIONS_MAX);
         self.query = Some((from, query));
         self.is_query_waiting = self.capacity.is_some();
     }
@@ -133,7 +133,7 @@ impl DiskSpace {
             if !replicas.has_log(id) {
                 return Some(LogReport::default());
             }
-            let (estimated_bytes, log_end) = replicas.footprint(id)?;
+            let (estimated_bytes, log_end) = replicas.disk_bytes_and_log_end(id)?;
             let log_start = replicas.replica(id)?.log().start;
             let bytes = log_sizes.get(&id).copied().unwrap_or(estimated_bytes);
             Some(LogReport { bytes, end: log_end, is_damaged: repair.has_damage(id, log_start..log_end) })

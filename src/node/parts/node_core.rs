@@ -109,7 +109,7 @@ impl Core<'_> {
         self.cx.replies.begin_turn();
         self.state.for_each_part(|part| part.begin_turn(&mut self.cx));
         if let Some(raft) = &mut self.cx.raft {
-            raft.begin_turn();
+            raft.reset_apply_work();
         }
     }
 
@@ -168,7 +168,7 @@ impl Core<'_> {
             return;
         }
         if let Some(replicas) = &self.state.replica_host.replicas {
-            let copied_bytes = replicas.copied_total();
+            let copied_bytes = replicas.total_catch_up_bytes();
             self.state.readiness.track_copy_progress(&self.cx, copied_bytes);
         }
         if self.state.diagnosis.is_review_due(&self.cx) {

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use crate::base::codec;
 use crate::base::id::LogIndex;
-use crate::cluster_state::lineage::{Succession, Superseded};
+use crate::cluster_state::lineage::{RecoveryOptions, Superseded};
 use crate::cluster_state::session::NO_RECORD;
 use crate::raft::Entry;
 
@@ -18,7 +18,7 @@ use crate::raft::Entry;
 const RESUME_PREFIX: &[u8] = b"goes on at";
 /// This mark precedes the resume mark. Its payload says which partitions a node has restored from the backup of a cluster.
 pub(super) const COPIES_PREFIX: &[u8] = b"has copies";
-/// This mark precedes the resume mark. Its payload is a [`Succession`], which describes the cluster's next generation.
+/// This mark precedes the resume mark. Its payload is a [`RecoveryOptions`], which describes the cluster's next generation.
 pub(super) const SUCCESSION_PREFIX: &[u8] = b"succeeds";
 /// This mark is the last entry of a node that a later generation has stopped. Its payload is a [`Superseded`].
 const SUPERSEDED_PREFIX: &[u8] = b"is superseded";
@@ -69,8 +69,8 @@ pub(super) fn decode_superseded(entries: &[Entry]) -> Option<Superseded> {
 }
 
 /// Combines the successions of all recoveries that have been planned since the last start.
-pub(super) fn combined_succession(entries: &[Entry]) -> Option<Succession> {
-    decode_all(entries, SUCCESSION_PREFIX).reduce(Succession::followed_by)
+pub(super) fn combined_succession(entries: &[Entry]) -> Option<RecoveryOptions> {
+    decode_all(entries, SUCCESSION_PREFIX).reduce(RecoveryOptions::merge)
 }
 
 /// Returns the payload of an entry, if it is a mark with this prefix.

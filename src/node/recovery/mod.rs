@@ -14,7 +14,7 @@
 //! sessions and topics are identified by an index, and fencing tokens by a term. If the cluster assigned those numbers
 //! again, one client would receive another's answers. The same holds when a backup is restored twice. The index and the
 //! term therefore *leap* to values that no log can have reached by the current wall-clock time, assuming that an index
-//! grows by less than [`INDEXES_PER_SECOND`] and a term by less than [`TERMS_PER_SECOND`]. If the clock is behind the
+//! grows by less than [`INDEXES_PER_SECOND_MAX`] and a term by less than [`TERMS_PER_SECOND_MAX`]. If the clock is behind the
 //! log, they leap by a fixed distance instead.
 //!
 //! A log has no gaps, and its entries must keep the indexes that the state machine has seen. The leap therefore needs a
@@ -55,7 +55,7 @@ use crate::base::rng::Seed;
 use crate::base::time::WallSeconds;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::lineage::{
-    INDEXES_PER_SECOND, LEAP_SECONDS_MIN, Lineage, Origin, Succession, random_cluster_id,
+    INDEXES_PER_SECOND_MAX, LEAP_SECONDS_MIN, Lineage, Origin, RecoveryOptions, random_cluster_id,
 };
 use crate::cluster_state::session::{ClusterTime, ControlEntry};
 #[cfg(feature = "storage")]
@@ -64,7 +64,7 @@ use crate::partition::metadata::Holding;
 use crate::raft::{BIRTH, Content, Entry, HardState, Membership, Position, Recovered, Snapshot};
 
 /// Upper limit on the elections per second in a cluster, on average over its life.
-const TERMS_PER_SECOND: u64 = 1 << 10;
+const TERMS_PER_SECOND_MAX: u64 = 1 << 10;
 /// Upper limit on the starts per second of a node, on average over its life.
 const STARTS_PER_SECOND: u64 = 1;
 
@@ -127,7 +127,7 @@ impl Durable {
     #[doc(alias("force_recovery", "force_new_cluster"))]
     pub fn survive_at(&self, node: NodeId, wall_clock: WallSeconds) -> Result<ForcedRecovery, StartError> {
         let new_id = None;
-        self.survive_from(node, node, wall_clock, (Origin::Recovery, new_id))
+        self.survive_from(node, node, wall_clock, Origin::Recovery, new_id)
     }
 
     /// Plans a forced recovery like [`survive_at`](Durable::survive_at), which turns a copy of a node into an independent
@@ -146,21 +146,21 @@ impl Durable {
         seed: Seed,
     ) -> Result<ForcedRecovery, StartError> {
         let new_id = Some(random_cluster_id(seed));
-        self.survive_from(node, node, wall_clock, (Origin::Restore, new_id))
+        self.survive_from(node, node, wall_clock, Origin::Restore, new_id)
     }
 
     /// Plans a forced recovery that makes `node` the only voter. This state was written by `source`, which differs from `node` if
     /// a backup of another member is restored.
     ///
-    /// `origin_and_new_id` has the origin of the new generation, and a new cluster ID if the result is an independent cluster.
+    /// `origin` says how the new generation came about. `new_id` is `Some` if the result is an independent cluster.
     pub(crate) fn survive_from(
         &self,
         source: NodeId,
         node: NodeId,
         wall_clock: WallSeconds,
-        origin_and_new_id: (Origin, Option<ClusterId>),
+        origin: Origin,
+        new_id: Option<ClusterId>,
     ) -> Result<ForcedRecovery, StartError> {
-        let (origin, new_id) = origin_and_new_id;
         let is_member = self.standing.cluster().is_some();
         if !is_member {
             return Err(StartError::NoMember);
@@ -181,11 +181,16 @@ impl Durable {
             let superseding_start = superseding_generation.seconds().saturating_mul(per_second);
             leap(last_used.max(superseding_start), wall_clock, per_second)
         };
-        let term = Term::new(leap_past(self.hard_state.term.value(), TERMS_PER_SECOND));
-        let resume_index = LogIndex::new(leap_past(last_position.index.next().value(), INDEXES_PER_SECOND));
+        let term = Term::new(leap_past(self.hard_state.term.value(), TERMS_PER_SECOND_MAX));
+        let resume_index =
+            LogIndex::new(leap_past(last_position.index.next().value(), INDEXES_PER_SECOND_MAX));
         let known_members = old_membership.members().chain(old_membership.suspended().keys().copied());
-        let succession =
-            Succession { origin, new_id, after: superseding_generation, members: known_members.collect() };
+        let succession = RecoveryOptions {
+            origin,
+            new_id,
+            after: superseding_generation,
+            members: known_members.collect(),
+        };
         let succession_mark = marks::encode(marks::SUCCESSION_PREFIX, &succession);
         let resume_mark = marks::encode_resume_index(resume_index);
         let mut index = last_position.index;

@@ -187,8 +187,8 @@ fn kv_value(value: &'static str) -> Bytes {
 #[test]
 fn forced_recovery_never_reuses_an_index_or_term() {
     let survivor = disk().survive_at(id(1), WALL).unwrap();
-    let index = u64::from(WALL.0) * INDEXES_PER_SECOND;
-    let term = u64::from(WALL.0) * TERMS_PER_SECOND;
+    let index = u64::from(WALL.0) * INDEXES_PER_SECOND_MAX;
+    let term = u64::from(WALL.0) * TERMS_PER_SECOND_MAX;
     let mut node = start(after(disk(), survivor.batch));
     pass_until(&mut node, leads_all);
     assert!(node.standing().unwrap().term > Term::new(term), "fencing tokens are terms");
@@ -206,10 +206,10 @@ fn second_restore_of_a_backup_continues_beyond_the_first() {
     };
     let (index, term) = resumes_at(WALL);
     let (later_index, later_term) = resumes_at(WALL.plus(Duration::from_secs(3600)));
-    assert_eq!(later_index - index, 3600 * INDEXES_PER_SECOND);
-    assert_eq!(later_term - term, 3600 * TERMS_PER_SECOND);
+    assert_eq!(later_index - index, 3600 * INDEXES_PER_SECOND_MAX);
+    assert_eq!(later_term - term, 3600 * TERMS_PER_SECOND_MAX);
     // A clock that is not set is no reason to begin at the end of the log.
-    assert_eq!(resumes_at(WallSeconds::default()).0, 10 + INDEXES_PER_SECOND * LEAP_SECONDS_MIN);
+    assert_eq!(resumes_at(WallSeconds::default()).0, 10 + INDEXES_PER_SECOND_MAX * LEAP_SECONDS_MIN);
 }
 
 #[test]
@@ -230,7 +230,7 @@ fn forced_recovery_is_idempotent_after_crash_before_first_write() {
     };
     let batch = first_write(disk.clone()).unwrap();
     let snapshot = batch.snapshot.clone().expect("it replaces the whole log");
-    assert_eq!(snapshot.at.index, LogIndex::new(u64::from(WALL.0) * INDEXES_PER_SECOND));
+    assert_eq!(snapshot.at.index, LogIndex::new(u64::from(WALL.0) * INDEXES_PER_SECOND_MAX));
     assert_eq!((batch.entries.len(), first_write(disk.clone())), (0, Some(batch.clone())));
     // From then on it is a node like any other.
     let again = start(after(disk, batch));

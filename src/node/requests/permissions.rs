@@ -203,7 +203,7 @@ impl TopicAccess {
 
     /// Returns the access that one request in an exchange needs.
     pub(in crate::node) fn of_question(question: &Question) -> TopicAccess {
-        if question.is_of_producer() {
+        if question.is_from_producer() {
             TopicAccess::Produce
         } else if question.is_write() {
             TopicAccess::Manage

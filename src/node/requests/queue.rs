@@ -32,7 +32,7 @@ pub(in crate::node) struct Queue {
 
 impl Queue {
     pub(in crate::node) fn push(&mut self, now: Instant, id: RequestId, submitted: Submitted) {
-        self.bytes += submitted.proposal.sealed_bytes();
+        self.bytes += submitted.proposal.estimated_entry_bytes();
         self.due_at.get_or_insert(now + WAIT_MAX);
         self.proposals.push((id, submitted));
     }

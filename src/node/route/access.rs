@@ -49,12 +49,12 @@ impl Core<'_> {
 
     /// Appends an operator's change of the policy. The reply follows when it is applied.
     pub(in crate::node) fn change_policy(&mut self, id: RequestId, operator: &Sender, change: Change) {
-        if let Err(reply) = self.check_may_append(change.level()) {
+        if let Err(reply) = self.check_may_append(change.required_level()) {
             return self.cx.reply(id, reply);
         }
         let cx = &mut self.cx;
         let is_member = |node| cx.membership().is_some_and(|members| members.is_member_or_suspended(node));
-        if let Err(error) = cx.access.policy.check(operator, &change, is_member) {
+        if let Err(error) = cx.access.policy.check_change(operator, &change, is_member) {
             return cx.reply(id, cx.encode_node_reply(&NodeReply::PolicyError(&error)));
         }
         let control_entry = ControlEntry::Access(Box::new(change.clone()));
@@ -110,7 +110,9 @@ impl Core<'_> {
             return Err(cx.rejection_reply(Rejection::Busy));
         }
         if !has_level {
-            return Err(cx.encode_node_reply(&NodeReply::PolicyError(&PolicyError::below(required_level))));
+            return Err(
+                cx.encode_node_reply(&NodeReply::PolicyError(&PolicyError::level_too_low(required_level)))
+            );
         }
         Ok(())
     }
@@ -146,7 +148,7 @@ impl Core<'_> {
             ),
             AccessQuery::HasSeen(name_or_certificate) => {
                 let has_session = match name_or_certificate {
-                    Revocation::Name(name) => cluster_state.session_table().owners.count(name) > 0,
+                    Revocation::Name(name) => cluster_state.session_table().owners.session_count(name) > 0,
                     Revocation::Certificate(_) => false,
                 };
                 AccessAnswer::HasSeen(has_session || cx.access.seen.contains(name_or_certificate))

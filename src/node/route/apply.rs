@@ -101,7 +101,7 @@ impl Core<'_> {
             match effect {
                 Effect::Command(_) => comparison.add_answer(position.index, &answer),
                 Effect::SessionEnd(_) => ended_session_count += 1,
-                Effect::Raise(_) | Effect::Timer => {}
+                Effect::VersionActivation(_) | Effect::Timer => {}
             }
             answer
         });

@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
-use crate::base::features::EARLY_RENEWALS;
+use crate::base::features::RENEWAL_BEFORE_APPLY;
 use crate::base::id::RequestId;
 use crate::base::knobs::Knob;
 use crate::cluster_state::session::{Applied, is_timer};
@@ -34,7 +34,7 @@ impl Core<'_> {
         self.cx.driver.runs_executor = true;
         match &mut self.cx.raft {
             // Raft stops outputting committed entries. Each task reads them from the log instead.
-            Some(raft) => raft.enable_caller_reads(),
+            Some(raft) => raft.disable_commit_outputs(),
             None => self.host.prepare_initial_state(),
         }
     }
@@ -133,13 +133,13 @@ impl Core<'_> {
     fn answer_renewals_early(&mut self) {
         let Core { cx, state, .. } = self;
         let is_slow = state.executor.lag(cx) >= cx.config.timing.heartbeat_interval;
-        if !is_slow || !cx.is_leader() || cx.metadata().feature_level() < EARLY_RENEWALS {
+        if !is_slow || !cx.is_leader() || cx.metadata().feature_level() < RENEWAL_BEFORE_APPLY {
             return;
         }
         let Some(raft) = &cx.raft else { return };
         let lookahead = &mut state.executor.lookahead;
         let last_scanned_index = lookahead.resume(cx.applied);
-        for entry in raft.applicable_after(last_scanned_index, TASK_ENTRIES_MAX, TASK_BYTES_MAX) {
+        for entry in raft.applicable_entries_after(last_scanned_index, TASK_ENTRIES_MAX, TASK_BYTES_MAX) {
             // A membership change has no command, and is scanned like an empty entry.
             let command: &[u8] = entry.command().map(Bytes::as_ref).unwrap_or_default();
             let is_renewal = lookahead.read(cx.cluster_state.session_table(), entry.at.index, command);
@@ -173,7 +173,7 @@ impl Core<'_> {
     /// Returns the next committed entries to apply.
     fn next_entries(&self, count_max: usize) -> Vec<Entry> {
         let Some(raft) = &self.cx.raft else { return Vec::new() };
-        raft.applicable_after(self.cx.applied, count_max, TASK_BYTES_MAX)
+        raft.applicable_entries_after(self.cx.applied, count_max, TASK_BYTES_MAX)
     }
 
     /// Builds the task that the executor has scheduled, with the data that it needs.

@@ -43,7 +43,7 @@ impl Core<'_> {
             if let UpkeepResult::Measured(measurement) = result { Some(measurement) } else { None };
         let written_bytes_max = state.space.handle_result(measurement);
         if let Some(replicas) = &mut state.replica_host.replicas {
-            replicas.limit_written_total(written_bytes_max);
+            replicas.limit_total_written_bytes(written_bytes_max);
         }
         if let Some(measurement) = measurement
             && let Some(shortage) = measurement.shortage
@@ -109,7 +109,7 @@ impl Core<'_> {
         {
             return cx.reject_request(id, Rejection::Denied(reason));
         }
-        if let Err(refusal) = cx.metadata().check_factor(change) {
+        if let Err(refusal) = cx.metadata().check_factor_change(change) {
             let is_version_ahead =
                 cx.metadata().topic(change.topic).is_some_and(|topic| topic.version < change.version);
             // The client may know entries that this leader has yet to apply. It is then told to retry.

@@ -216,7 +216,7 @@ impl Core<'_> {
                 Some(sender) => **sender,
                 None => Caller::Operator.into(),
             };
-            check_sender(&self.cx, &sender, Rank::to_propose(&submitted.proposal))
+            check_sender(&self.cx, &sender, Rank::needed_for_proposal(&submitted.proposal))
         };
         match authorization.and_then(|()| self.admit_proposal(&submitted.proposal)) {
             Ok(()) => self.queue_proposal(id, submitted),

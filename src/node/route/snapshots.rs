@@ -200,7 +200,7 @@ impl Core<'_> {
         if admission == Err(Refusal::SnapshotBehind) && self.cx.needs_snapshot_at(snapshot.at.index) {
             // The log has the entries of the snapshot, but the database lacks their state, so the node restores it anyway.
             let raft = self.cx.raft.as_mut().expect("Raft has refused the snapshot");
-            raft.commit_snapshot(snapshot.at);
+            raft.commit_to_snapshot(snapshot.at);
             if !self.is_committed_and_durable(snapshot.at) {
                 return false;
             }

@@ -22,7 +22,7 @@ pub(in crate::node) fn build_parts(
     state_machine: &dyn StateMachine,
     now: Instant,
 ) -> Result<(Context, State), StartError> {
-    let config = config.checked()?;
+    let config = config.into_validated()?;
     if let Some(gossip) = &config.gossip {
         let empty_metadata = Vec::new();
         gossip.swim_config(config.id, durable.boot, empty_metadata).validate()?;
@@ -86,7 +86,7 @@ impl Core<'_> {
         self.start_raft(recovered)?;
         let raft = self.cx.raft.as_mut().expect("Raft has just started");
         // The previous process may have promised a leader not to vote for a while, on which that leader's lease relies.
-        raft.keep_earlier_promises();
+        raft.renew_promise_after_restart();
         Ok(())
     }
 
@@ -109,7 +109,7 @@ impl Core<'_> {
         let raft = cx.raft.insert(raft);
         if cx.driver.runs_executor {
             // The executor pulls committed entries at its own pace, so Raft must not push them.
-            raft.enable_caller_reads();
+            raft.disable_commit_outputs();
         }
         self.state.for_each_part(|part| part.handle_raft_started(&mut self.cx));
         Ok(())
@@ -135,7 +135,7 @@ fn start_formation(
         return Err(StartError::NoFoundingRecord);
     }
     let mut formation = Formation::start(config.id, address, peers, formation_state, seed, now)
-        .restricted_to(bootstrap_policy);
+        .with_bootstrap_policy(bootstrap_policy);
     let dns_cache_time = config.limits.address_cache_time;
     if !dns_cache_time.is_zero() {
         // Before it bootstraps alone, the node must reach itself at its advertised address.

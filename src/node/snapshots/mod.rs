@@ -199,7 +199,7 @@ impl Snapshots {
         if let Some(space_budget) = &mut self.space_budget
             && index > self.last_index_when_full
         {
-            space_budget.take(to_u64(length_bytes) + ENTRY_OVERHEAD_BYTES);
+            space_budget.consume(to_u64(length_bytes) + ENTRY_OVERHEAD_BYTES);
         }
     }
 

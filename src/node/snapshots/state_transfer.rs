@@ -186,9 +186,9 @@ impl StateTransfer {
         Maintenance {
             now: cx.now,
             feature_level: cx.metadata().feature_level(),
-            checkpoint: self.checkpoint_index,
+            durable_snapshot_index: self.checkpoint_index,
             is_first_write_durable: cx.gate.is_boot_durable(),
-            check_up_to_index: should_check_state.then(|| cx.last_index()),
+            gap_check_last_index: should_check_state.then(|| cx.last_index()),
             chunk: chunk.map(|StateChunk { source, bytes }| (source, bytes)),
         }
     }
@@ -376,7 +376,7 @@ impl StateTransfer {
             && is_leader_stalled(cx)
             && let Some(raft) = &mut cx.raft
         {
-            raft.restore_commit(index);
+            raft.commit_previously_applied(index);
         }
     }
 

@@ -71,7 +71,7 @@ struct OutgoingTransfer {
 impl OutgoingTransfer {
     /// Sends chunks until the window is full. A snapshot is never empty: it begins with the cluster state.
     fn send_chunks(&mut self, cx: &mut Context, to: NodeId) {
-        let window_bytes = to_u64(self.window.limit());
+        let window_bytes = to_u64(self.window.limit_bytes());
         let chunk_bytes = cx.config.limits.snapshot_part_bytes.clamp(1, to_u64(self.window.chunk_bytes()));
         let in_flight_bytes_max = window_bytes.min(CHUNKS_IN_FLIGHT_MAX * chunk_bytes);
         let window_end = self.acknowledged_bytes + in_flight_bytes_max;

@@ -21,7 +21,7 @@ use crate::partition::metadata::{Metadata, Partition};
 use crate::partition::upkeep::Capacity;
 
 /// Maximum number of partitions in each list of a query.
-pub(crate) const QUERIED_MAX: usize = 1024;
+pub(crate) const QUERIED_PARTITIONS_MAX: usize = 1024;
 /// Share of a node's capacity that moves leave free for new records, as a divisor.
 const HEADROOM_DIVISOR: u64 = 10;
 /// Number of heartbeat intervals after which the size of a waiting partition is queried again.
@@ -152,7 +152,7 @@ impl Disks {
             *disk = Disk { valid_from: sent_at, has_reported: true, capacity, pending_bytes };
         }
         // A valid report has at most one log for each partition in `led` and in `incoming`.
-        for (id, log) in report.logs.into_iter().take(2 * QUERIED_MAX) {
+        for (id, log) in report.logs.into_iter().take(2 * QUERIED_PARTITIONS_MAX) {
             if metadata.partition(id).is_some_and(|partition| partition.leader == Some(node)) {
                 self.leader_logs.insert(id, LeaderLog { log, reported_at: now });
             } else if let Some(copy) = self.copies.get_mut(&(id, node))
@@ -234,7 +234,7 @@ impl Disks {
             if let Some(partition) = metadata.partition(*id)
                 && let Some(leader) = partition.leader
                 && let Some(query) = queries.get_mut(&leader)
-                && query.led.len() < QUERIED_MAX
+                && query.led.len() < QUERIED_PARTITIONS_MAX
             {
                 query.led.push(*id);
             }

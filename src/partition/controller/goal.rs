@@ -87,7 +87,7 @@ impl Comparison<'_> {
             Some(MoveReason::TooFewReplicas)
         } else if replicas.len() > replication_factor {
             Some(MoveReason::TooManyReplicas)
-        } else if self.racks.crowding(replicas).is_some() {
+        } else if self.racks.find_crowded_rack(replicas).is_some() {
             Some(MoveReason::TooFewRacks)
         } else {
             None

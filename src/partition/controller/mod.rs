@@ -98,7 +98,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::disks::{DiskQuery, DiskReport, LogReport, QUERIED_MAX};
+pub(crate) use self::disks::{DiskQuery, DiskReport, LogReport, QUERIED_PARTITIONS_MAX};
 pub use self::explanation::Explanation;
 pub(crate) use self::heartbeat::FitnessReport;
 pub use self::heartbeat::{Heartbeat, Hint, Life, NodeObservation};
@@ -394,7 +394,7 @@ impl Controller {
     /// Makes each move wait until its nodes have reported their disk space.
     ///
     /// The caller must deliver the [queries](Controller::take_disk_queries).
-    pub(crate) fn connect_disks(&mut self) {
+    pub(crate) fn enable_disk_queries(&mut self) {
         self.disks.is_connected = true;
     }
 
@@ -435,8 +435,8 @@ impl Controller {
     }
 
     /// Records how far the metadata lags behind the Raft log. Call it before a review.
-    pub(crate) fn record_indexes(&mut self, now: Instant, applied_index: LogIndex, commit_index: LogIndex) {
-        self.moves.record_indexes(now, applied_index, commit_index);
+    pub(crate) fn record_apply_lag(&mut self, now: Instant, applied_index: LogIndex, commit_index: LogIndex) {
+        self.moves.record_apply_lag(now, applied_index, commit_index);
     }
 
     /// Runs one reconciliation pass over the nodes, the partitions and the current plan, and returns the commands to propose.

@@ -14,7 +14,7 @@
 
 use std::collections::BTreeSet;
 
-use super::disks::QUERIED_MAX;
+use super::disks::QUERIED_PARTITIONS_MAX;
 use super::moves::{Move, MoveList, MoveObstacle, MoveProgress, MoveReason};
 use super::status::{ChangeStatus, StepInput, change_status, reassignment_obstacle};
 use super::{Controller, Subject};
@@ -42,7 +42,7 @@ impl Controller {
         // A plan is ignored while parts of it have yet to be submitted.
         let plan = metadata.plan().filter(|plan| plan.is_complete || plan.is_cancelled);
         // The mover tracks only as many reassignments as one disk query can list.
-        let reassigning: Vec<_> = metadata.reassigning().take(QUERIED_MAX).collect();
+        let reassigning: Vec<_> = metadata.reassigning().take(QUERIED_PARTITIONS_MAX).collect();
         self.disks.track_copies(now, &reassigning, metadata);
         if plan.is_none() && reassigning.is_empty() && self.moves.repairs.is_empty() {
             self.disks.clear_reports();
@@ -271,7 +271,7 @@ impl Controller {
         };
         let mut moves = Vec::new();
         let mut listed_partitions = BTreeSet::new();
-        for (id, partition) in metadata.reassigning().take(QUERIED_MAX) {
+        for (id, partition) in metadata.reassigning().take(QUERIED_PARTITIONS_MAX) {
             let Some(reassignment) = &partition.reassignment else { continue };
             let progress = match reassignment_obstacle(partition, metadata, &self.disks) {
                 Some(obstacle) => MoveProgress::Blocked(obstacle),

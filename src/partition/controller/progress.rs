@@ -96,7 +96,7 @@ pub(super) struct PlanDraft {
 
 impl MoverState {
     /// Updates the [`Lag`] from the Raft indexes of the controller's node.
-    pub(super) fn record_indexes(&mut self, now: Instant, applied_index: LogIndex, commit_index: LogIndex) {
+    pub(super) fn record_apply_lag(&mut self, now: Instant, applied_index: LogIndex, commit_index: LogIndex) {
         if commit_index <= applied_index {
             self.lag = None;
             return;

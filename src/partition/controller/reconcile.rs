@@ -28,7 +28,7 @@ impl Controller {
     }
 
     /// Discards the repairs, and looks for new ones in the next review.
-    pub(crate) fn search_soon(&mut self, now: Instant) {
+    pub(crate) fn restart_search(&mut self, now: Instant) {
         self.moves.discard_repairs(now);
     }
 

@@ -268,7 +268,7 @@ impl<T> Logs<T> {
         let summarize = |(partition, log): (&PartitionId, &Log<T>)| {
             let mut summary = Stored::new(*partition, log.start, log.high_watermark);
             match &self.summaries {
-                Some(summaries) => summaries.fill(&mut summary),
+                Some(summaries) => summaries.merge_runs_into(&mut summary),
                 None => {
                     for batch in &log.batches {
                         summary.push(batch);
@@ -381,7 +381,7 @@ impl<T> Log<T> {
 #[cfg(feature = "storage")]
 impl<T> Logs<T> {
     /// Sets the start and the end of a log, and drops the batches before the start. Creates the log if there is none.
-    pub(crate) fn extend_to(
+    pub(crate) fn set_offsets(
         &mut self,
         partition: PartitionId,
         offsets: Range<Offset>,

@@ -115,7 +115,7 @@ impl Summaries {
     }
 
     /// Merges all runs of a partition into `summary`, which must be the summary of its empty log.
-    pub(crate) fn fill(&self, summary: &mut Stored) {
+    pub(crate) fn merge_runs_into(&self, summary: &mut Stored) {
         let Some(runs) = self.0.get(&summary.partition) else { return };
         for run in runs {
             summary.end = run.end;

@@ -139,7 +139,7 @@ impl Metadata {
     }
 
     /// Checks that a change of the replication factor would take effect.
-    pub(crate) fn check_factor(&self, change: FactorChange) -> Result<(), Refusal> {
+    pub(crate) fn check_factor_change(&self, change: FactorChange) -> Result<(), Refusal> {
         if self.feature_level() < FACTOR_CHANGES {
             return Err(Refusal::FeatureLevelTooLow {
                 current: self.feature_level(),
@@ -159,7 +159,7 @@ impl Metadata {
 
     /// Changes a replication factor, unless the change is invalid. The controller then adds or removes the replicas.
     pub(crate) fn apply_factor_change(&mut self, change: FactorChange) {
-        if self.check_factor(change).is_ok()
+        if self.check_factor_change(change).is_ok()
             && let Some(topic) = self.state.topics.get_mut(&change.topic)
         {
             let topic = Arc::make_mut(topic);
@@ -169,7 +169,7 @@ impl Metadata {
     }
 
     /// Returns whether a command places new replicas on an inactive node, which releases before 0.1.5 reject.
-    pub(crate) fn assigns_to_inactive(&self, command: &Command) -> bool {
+    pub(crate) fn assigns_to_inactive_node(&self, command: &Command) -> bool {
         let (Command::CreateTopic { assignments, .. } | Command::AddPartitions { assignments, .. }) = command
         else {
             return false;

@@ -116,7 +116,7 @@ impl Question {
     }
 
     /// Returns the produce request in this question, if any.
-    pub(crate) fn produce(&self) -> Option<&Produce> {
+    pub(crate) fn as_produce(&self) -> Option<&Produce> {
         match self {
             Question::Plain(PartitionRequest::Produce(produce))
             | Question::After(_, produce)
@@ -132,7 +132,7 @@ impl Question {
 
     /// Makes the append of a batch conditional on the log containing `preceding_batch`. Other requests are unchanged.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn after(self, preceding_batch: Option<Stamp>) -> Question {
+    pub(crate) fn with_preceding_batch(self, preceding_batch: Option<Stamp>) -> Question {
         match (self, preceding_batch) {
             (Question::Fencing(_, produce), _) => Question::Fencing(preceding_batch, produce),
             (Question::Plain(PartitionRequest::Produce(produce)), Some(preceding_batch)) => {
@@ -143,17 +143,17 @@ impl Question {
     }
 
     /// Returns whether this is a produce request or a dry run of one. Producers use separate exchanges from consumers.
-    pub(crate) fn is_of_producer(&self) -> bool {
-        self.produce().is_some() || matches!(self, Question::Admits(..))
+    pub(crate) fn is_from_producer(&self) -> bool {
+        self.as_produce().is_some() || matches!(self, Question::Admits(..))
     }
 
     /// Returns whether this is a producer's question or a deletion.
     pub(crate) fn is_write(&self) -> bool {
-        self.is_of_producer() || matches!(self, Question::Delete(_))
+        self.is_from_producer() || matches!(self, Question::Delete(_))
     }
 
     /// Returns the consume request in this question, if any.
-    pub(crate) fn consume(&self) -> Option<&Consume> {
+    pub(crate) fn as_consume(&self) -> Option<&Consume> {
         match self {
             Question::Plain(PartitionRequest::Consume(consume))
             | Question::Range(consume, _)
@@ -168,8 +168,8 @@ impl Question {
     }
 
     /// Returns the requested bytes of a backlog read, which is one that does not wait for new records. Otherwise returns 0.
-    pub(crate) fn backlog(&self) -> usize {
-        match self.consume() {
+    pub(crate) fn backlog_bytes(&self) -> usize {
+        match self.as_consume() {
             Some(consume) if consume.wait.is_zero() => to_usize(consume.bytes),
             Some(_) | None => 0,
         }
@@ -177,7 +177,7 @@ impl Question {
 
     /// Returns whether the answer is due soon, so that this question is worth an exchange of its own.
     pub(crate) fn is_urgent(&self) -> bool {
-        self.produce().is_some() || self.backlog() > 0
+        self.as_produce().is_some() || self.backlog_bytes() > 0
     }
 }
 
@@ -199,7 +199,7 @@ pub struct Exchanged {
 }
 
 /// Returns the bytes of records in an answer.
-pub(crate) fn bytes_of(answer: &Result<Answer, PartitionRequestError>) -> usize {
+pub(crate) fn record_bytes_of(answer: &Result<Answer, PartitionRequestError>) -> usize {
     match answer {
         Ok(Answer::Consumed { batches, .. }) => super::tail::charged_bytes(batches),
         Ok(Answer::Produced { .. } | Answer::Offsets { .. }) | Err(_) => 0,

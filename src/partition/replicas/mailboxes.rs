@@ -10,7 +10,7 @@ use std::collections::{BTreeSet, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::due::Due as _;
-use super::exchange::{Addressed, Exchange, MailboxId, bytes_of, questions_max};
+use super::exchange::{Addressed, Exchange, MailboxId, questions_max, record_bytes_of};
 use super::io::{Answer, PartitionRequestError};
 use crate::base::fair::FairQueue;
 use crate::base::id::{NodeEpoch, PartitionId, RequestId};
@@ -28,7 +28,7 @@ const PENDING_QUESTIONS_MAX: usize = 65_536;
 /// Bit that is set in the request IDs of questions, so that they cannot collide with the IDs that the node's driver assigns.
 const QUESTION_ID_BIT: u64 = 1 << 63;
 /// Maximum grant of an exchange in bytes: one chunk of the largest flow control window.
-const GRANT_BYTES_MAX: usize = flow::BYTES_MAX / flow::CHUNKS_PER_WINDOW;
+const GRANT_BYTES_MAX: usize = flow::WINDOW_BYTES_MAX / flow::CHUNKS_PER_WINDOW;
 /// Maximum number of polls that a mailbox keeps for answers that are not ready yet: enough for two flow control windows.
 const SPARE_POLLS_MAX: usize = 2 * flow::CHUNKS_PER_WINDOW;
 /// Simulated CPU cost of building one reply, in units of [`effort`].
@@ -160,7 +160,7 @@ impl Mailbox {
             && answers.len() < questions_max()
             && let Some(tagged_answer) = self.ready_answers.pop_front()
         {
-            reply_bytes += bytes_of(&tagged_answer.answer);
+            reply_bytes += record_bytes_of(&tagged_answer.answer);
             answers.push(tagged_answer);
         }
         self.ready_bytes -= reply_bytes;
@@ -189,7 +189,7 @@ impl Mailboxes {
             None => {
                 // Producers have a higher limit, so that consumers cannot lock them out.
                 let is_producer =
-                    exchange.questions.iter().any(|(_tag, addressed)| addressed.question.is_of_producer());
+                    exchange.questions.iter().any(|(_tag, addressed)| addressed.question.is_from_producer());
                 self.try_make_room(if is_producer { sessions_max.saturating_mul(2) } else { sessions_max })
             }
         };
@@ -241,7 +241,7 @@ impl Mailboxes {
         }
         let mut exchange_id = None;
         // The question's exchange was just admitted, so it is the newest poll.
-        if question.produce().is_some()
+        if question.as_produce().is_some()
             && let Some(poll) = mailbox.polls.back_mut()
         {
             poll.pending_batch_count += 1;
@@ -295,7 +295,7 @@ impl Mailboxes {
         for poll in mailbox.polls.iter_mut().filter(|poll| Some(poll.request_id) == origin.exchange_id) {
             poll.pending_batch_count -= 1;
         }
-        let actual_bytes = bytes_of(&answer);
+        let actual_bytes = record_bytes_of(&answer);
         // Correct the partition's share of the fair queue by the difference between the estimated and the actual size.
         let difference = actual_bytes.abs_diff(origin.expected_bytes);
         if actual_bytes > origin.expected_bytes {
@@ -336,7 +336,7 @@ impl Mailboxes {
         // In the fair queue, a quiet partition overtakes the others. A partition with a backlog must not.
         let may_be_quiet = !has_backlog;
         let queued_read = (origin.partition, request_id);
-        mailbox.queued_reads.push_as(origin.partition, expected_bytes, queued_read, may_be_quiet);
+        mailbox.queued_reads.push_with_hint(origin.partition, expected_bytes, queued_read, may_be_quiet);
         self.questions.insert(request_id, QuestionOrigin { expected_bytes, ..origin });
         true
     }

@@ -127,7 +127,7 @@ const REPLICA_EFFORT: u64 = 10;
 /// Number of bytes of sent records that count as one unit of simulated [`effort`].
 const BYTES_PER_EFFORT_UNIT: usize = 100;
 
-/// One phase of [`Replicas::settle_some`]. Each serves queued followers and consumers.
+/// One phase of [`Replicas::settle_with_budget`]. Each serves queued followers and consumers.
 struct SettlePhase {
     /// Total amount of work at which the phase ends.
     work_limit: usize,
@@ -175,7 +175,7 @@ pub struct Replicas {
     mailboxes: Mailboxes,
     /// Whether the disk has no room for records.
     is_disk_full: bool,
-    /// Bytes of records deleted since the last call of `take_deleted`.
+    /// Bytes of records deleted since the last call of `take_deleted_bytes`.
     deleted_bytes: u64,
     /// Partitions whose fetch is postponed, because the disk is full or does not keep up.
     postponed: BTreeSet<PartitionId>,
@@ -503,13 +503,13 @@ impl Replicas {
     /// Processes each touched replica, and queues the resulting outputs. Call it before [`poll`](Replicas::poll).
     pub fn settle(&mut self, now: Instant) {
         let unlimited_work = usize::MAX;
-        self.settle_some(now, unlimited_work);
+        self.settle_with_budget(now, unlimited_work);
     }
 
     /// Does the same as [`settle`](Replicas::settle), but at most `work_max` units of work. Returns the units that it used.
     ///
     /// Serving one replica, follower or consumer takes one unit, plus one per [`BYTES_PER_WORK_UNIT`] of records sent.
-    pub(crate) fn settle_some(&mut self, now: Instant, work_max: usize) -> usize {
+    pub(crate) fn settle_with_budget(&mut self, now: Instant, work_max: usize) -> usize {
         if !self.has_unsettled_work() && self.proposals.is_empty() {
             return 0;
         }
@@ -669,7 +669,7 @@ impl Replicas {
     /// Takes the next reply to an exchange.
     ///
     /// Records that the client may no longer read are withheld. The client retries, and then learns that access is denied.
-    pub(crate) fn poll_exchanged(
+    pub(crate) fn poll_exchange_reply(
         &mut self,
         may_read: impl Fn(RequestId, PartitionId) -> bool,
     ) -> Option<(RequestId, Exchanged)> {
@@ -720,7 +720,7 @@ impl Replicas {
     }
 
     /// Iterates over the partitions of a topic that have a replica here.
-    pub(crate) fn of_topic(&self, topic: TopicId) -> impl Iterator<Item = PartitionId> {
+    pub(crate) fn partitions_of_topic(&self, topic: TopicId) -> impl Iterator<Item = PartitionId> {
         let first_id = PartitionId { topic, number: 0 };
         let last_id = PartitionId { topic, number: u32::MAX };
         self.hosted.range(first_id..=last_id).map(|(id, _)| *id)

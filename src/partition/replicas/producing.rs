@@ -50,7 +50,7 @@ impl Replicas {
     }
 
     /// Handles an exchange, and returns whether it was admitted. If so, it gets one reply from
-    /// [`poll_exchanged`](Self::poll_exchanged).
+    /// [`poll_exchange_reply`](Self::poll_exchange_reply).
     ///
     /// An exchange is rejected if too many requests are pending or the feature level is too low. `authorize` may reject single
     /// questions.

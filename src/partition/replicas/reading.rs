@@ -153,7 +153,7 @@ impl Replicas {
     /// Handles a failed disk read. A consumer gets an error, and a follower repeats its fetch.
     ///
     /// Returns the partition and the first offset of the read, or `None` if the read is unknown.
-    pub(crate) fn handle_unreadable(&mut self, read_id: ReadId) -> Option<(PartitionId, Offset)> {
+    pub(crate) fn handle_read_failure(&mut self, read_id: ReadId) -> Option<(PartitionId, Offset)> {
         let PendingRead { partition, from, .. } = *self.reads.get(&read_id)?;
         match self.finish_read(read_id).map(|pending_read| pending_read.reader) {
             Some(Reader::Follower(follower)) => {

@@ -135,7 +135,7 @@ impl Windows {
     }
 
     fn free_bytes(&self, state: &FollowerWindow) -> usize {
-        let limit_bytes = state.window.limit().min(self.bytes_max);
+        let limit_bytes = state.window.limit_bytes().min(self.bytes_max);
         limit_bytes.saturating_sub(state.bytes)
     }
 

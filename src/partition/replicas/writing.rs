@@ -29,24 +29,24 @@ impl Replicas {
     }
 
     /// Returns the total bytes that this process has durably written for records, including their overhead.
-    pub(crate) fn written_total(&self) -> u64 {
+    pub(crate) fn total_written_bytes(&self) -> u64 {
         self.usage.written_bytes
     }
 
     /// Returns the total bytes that replicas have fetched to catch up with their ISRs, since this process started.
-    pub(crate) fn copied_total(&self) -> u64 {
+    pub(crate) fn total_catch_up_bytes(&self) -> u64 {
         self.usage.copied_bytes
     }
 
-    /// Limits [`written_total`](Replicas::written_total): records are rejected once those already accepted reach the limit.
+    /// Limits [`total_written_bytes`](Replicas::total_written_bytes): records are rejected once those already accepted reach the limit.
     /// `None` removes the limit.
-    pub(crate) fn limit_written_total(&mut self, written_bytes_max: Option<u64>) {
+    pub(crate) fn limit_total_written_bytes(&mut self, written_bytes_max: Option<u64>) {
         self.usage.limit = written_bytes_max;
         self.resume_postponed_fetches();
     }
 
     /// Returns `(disk_bytes, log_end)`: a high estimate of the disk space of a replica, and the end offset of its log.
-    pub(crate) fn footprint(&self, id: PartitionId) -> Option<(u64, Offset)> {
+    pub(crate) fn disk_bytes_and_log_end(&self, id: PartitionId) -> Option<(u64, Offset)> {
         let Hosted { replica, chunks, .. } = self.hosted.get(&id)?;
         // The number of batches is unknown, so their overhead is estimated for each record. It is capped at the size of the
         // records, because most batches are larger than their overhead.
@@ -58,7 +58,7 @@ impl Replicas {
     }
 
     /// Returns the number of bytes of records deleted since the last call.
-    pub(crate) fn take_deleted(&mut self) -> u64 {
+    pub(crate) fn take_deleted_bytes(&mut self) -> u64 {
         core::mem::take(&mut self.deleted_bytes)
     }
 

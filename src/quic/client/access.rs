@@ -81,7 +81,7 @@ impl Client {
                 return Err(Rejection::Forbidden.into());
             }
             if matches!(reply, Reply::Answer { .. }) {
-                match reply.node_answer() {
+                match reply.decode_node_reply() {
                     Some(AccessAnswer::HasSeen(true)) => return Ok(true),
                     Some(_) => {}
                     // The member's release does not know the query.
@@ -99,7 +99,7 @@ impl Client {
     ) -> Result<(LogIndex, AccessAnswer), ClientError> {
         let reply = self.call(|| NodeRequest::Access(query.clone()).into()).await?;
         let Reply::Answer { applied, .. } = reply else { return Err(ClientError::unexpected(&reply)) };
-        let answer = reply.access_answer().ok_or_else(not_upgraded_error)?;
+        let answer = reply.decode_access_answer().ok_or_else(not_upgraded_error)?;
         Ok((applied, answer))
     }
 
@@ -182,7 +182,7 @@ impl Client {
     }
 
     async fn change_policy(&self, change: Change) -> Result<(), AccessError> {
-        let required_feature_level = change.level();
+        let required_feature_level = change.required_level();
         self.send_access_change(required_feature_level, Request::change_policy(change)).await
     }
 
@@ -199,7 +199,7 @@ impl Client {
             Reply::Done { .. } => Ok(()),
             // The answer is a policy error, unless a node of an earlier release has passed the request to its state machine.
             reply @ Reply::Answer { .. } => {
-                Err(reply.policy_error().unwrap_or(PolicyError::below(required_feature_level)).into())
+                Err(reply.policy_error().unwrap_or(PolicyError::level_too_low(required_feature_level)).into())
             }
             other => Err(ClientError::unexpected(&other).into()),
         }

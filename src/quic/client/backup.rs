@@ -17,8 +17,8 @@ use crate::base::time::Instant;
 use crate::client::{ClientError, Failure, Nodes};
 use crate::node::{Reply, Request};
 use crate::partition::metadata::Metadata;
-use crate::storage::backup::online::cluster::{BoxFuture, Cluster};
-use crate::storage::backup::online::log_copy::{Copier, LogCopy, Replicas, StepResult};
+use crate::storage::backup::online::cluster::{BoxFuture, ClusterClient};
+use crate::storage::backup::online::log_copy::{LogCopy, ReplicaSet, StepResult, StepRunner};
 use crate::storage::backup::online::{self, Sink};
 use crate::storage::backup::{BackupFile, OnGap, OnlineBackupError, Report};
 
@@ -115,7 +115,7 @@ async fn write_all(output: &mut (impl AsyncWrite + Unpin), mut bytes: &[u8]) -> 
     Ok(())
 }
 
-impl Cluster for Client {
+impl ClusterClient for Client {
     fn name(&self) -> ClusterName {
         match &self.shared.transport {
             Transport::Quic(connections) => connections.cluster_name.clone(),
@@ -136,7 +136,7 @@ impl Cluster for Client {
     }
 
     /// Draws the key that identifies an export on a node.
-    fn random_key(&self) -> u64 {
+    fn random_u64(&self) -> u64 {
         self.random_stream("export").draw()
     }
 
@@ -166,12 +166,12 @@ impl Cluster for Client {
     }
 }
 
-impl Copier for Client {
-    fn step(&self, log_copy: LogCopy, replicas: Replicas) -> BoxFuture<'_, io::Result<StepResult>> {
+impl StepRunner for Client {
+    fn step(&self, log_copy: LogCopy, replicas: ReplicaSet) -> BoxFuture<'_, io::Result<StepResult>> {
         let client = self.clone();
         // Unlike a `JoinHandle`, a `JoinSet` aborts its task when it is dropped.
         let mut task_set = JoinSet::new();
-        task_set.spawn(async move { log_copy.into_step(&client, replicas).await });
+        task_set.spawn(async move { log_copy.run_step(&client, replicas).await });
         Box::pin(
             async move { task_set.join_next().await.expect("the set has a task").map_err(io::Error::other) },
         )
@@ -179,7 +179,7 @@ impl Copier for Client {
 }
 
 impl Sink for mpsc::Sender<Vec<u8>> {
-    fn put(&mut self, bytes: Vec<u8>) -> BoxFuture<'_, io::Result<()>> {
+    fn write_chunk(&mut self, bytes: Vec<u8>) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async { self.send(bytes).await.map_err(|_| io::ErrorKind::BrokenPipe.into()) })
     }
 }

@@ -127,7 +127,7 @@ impl Client {
 
     /// Makes the client dial the node on its own host at its listening address, as well as at the advertised one.
     #[cfg(feature = "config-base")]
-    pub(crate) fn reach_locally(&self, local_address: super::expectations::LocalAddress) {
+    pub(crate) fn set_local_address(&self, local_address: super::expectations::LocalAddress) {
         if let Transport::Quic(connections) = &self.shared.transport {
             lock(&connections.expectations).local_address = Some(local_address);
         }

@@ -18,7 +18,7 @@ use crate::application::access::{CertificateId, DenialKind, Sender};
 use crate::base::id::{ClusterName, NodeId, PeerName};
 use crate::base::primitives::lock;
 use crate::base::sorted_map::SortedMap;
-use crate::client::{ClientError, Failure, Nodes, reason_at};
+use crate::client::{ClientError, Failure, Nodes, prefix_with_address};
 use crate::node::{MemberStatus, Members, Rejection, Reply, Request};
 use crate::quic::connection::closing::ClosedEndpoint;
 use crate::quic::connection::endpoint::Endpoint;
@@ -213,7 +213,7 @@ impl Connections {
         let (address, reason) = refusal_reasons.first_key_value()?;
         let is_refused_by_majority =
             nodes.is_majority(|node_address| refusal_reasons.contains_key(node_address));
-        is_refused_by_majority.then(|| ClientError::refused(&reason_at(address, reason)))
+        is_refused_by_majority.then(|| ClientError::refused(&prefix_with_address(address, reason)))
     }
 
     /// Returns an open stream to this address without waiting, or `None` if there is none or its slot is locked.

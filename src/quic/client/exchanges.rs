@@ -112,13 +112,13 @@ impl Exchanges {
         is_standalone: bool,
     ) -> PendingOutcome {
         let direction =
-            if addressed_question.question.is_of_producer() { Direction::Write } else { Direction::Read };
+            if addressed_question.question.is_from_producer() { Direction::Write } else { Direction::Read };
         let link = self.link(direction, address);
         let (outcome_sender, outcome_receiver) = oneshot::channel();
         let delivery = if is_standalone {
             let Addressed { partition, epoch, mut question } = addressed_question;
             if let Some(payload) = payload {
-                payload.fill(&mut question);
+                payload.encode_into(&mut question);
             }
             let request = Request::Ask { partition, epoch: Some(epoch), ask: question.plain() };
             let client = self.client.clone();
@@ -166,12 +166,12 @@ impl LinkState {
 impl Link {
     /// Returns the size of the channel's flow-control window.
     pub(super) fn window_bytes(&self) -> usize {
-        lock(&self.state).channel.limit()
+        lock(&self.state).channel.limit_bytes()
     }
 
     /// Returns whether the window has capacity for reading ahead.
     pub(super) fn can_read_ahead(&self) -> bool {
-        lock(&self.state).channel.has_capacity()
+        lock(&self.state).channel.can_read_ahead()
     }
 
     /// Connects to the node, sends the exchanges that the channel forms, and passes it their replies.
@@ -237,14 +237,16 @@ impl Link {
         exchange_number: u64,
         exchange_result: Result<Reply, Failure>,
     ) {
-        self.update_channel(|channel| channel.answered(client.now(), exchange_number, exchange_result));
+        self.update_channel(|channel| {
+            channel.handle_exchange_result(client.now(), exchange_number, exchange_result)
+        });
     }
 
     /// Changes the channel, and passes the outcomes to their callers.
     fn update_channel(&self, update: impl FnOnce(&mut Channel)) {
         let mut state = lock(&self.state);
         update(&mut state.channel);
-        while let Some((tag, outcome)) = state.channel.poll() {
+        while let Some((tag, outcome)) = state.channel.pop_outcome() {
             if let Some(outcome_sender) = state.outcome_senders.remove(&tag) {
                 state.deliver(outcome_sender, outcome);
             }

@@ -89,7 +89,7 @@ impl Expectations {
             return Err(DialError::from(rejection.to_string()));
         }
         // `None` if the node's release does not know the request, or if the node does not know its lineage yet.
-        let node_lineage = reply.node_answer::<Option<Lineage>>().flatten();
+        let node_lineage = reply.decode_node_reply::<Option<Lineage>>().flatten();
         let Some(expected_lineage) = self.lineage else { return Ok(()) };
         let Some(node_lineage) = node_lineage else { return Ok(()) };
         if node_lineage.continues(&expected_lineage) {

@@ -72,7 +72,7 @@ impl GroupPositions {
         let prefix = group_name_prefix(client);
         let mut groups = Vec::new();
         let key_kind = "position";
-        let mut range = Range::prefix(system::groups_prefix(key_kind, grant));
+        let mut range = Range::prefix(system::granted_groups_prefix(key_kind, grant));
         loop {
             let page = client.without_prefix().scan(Scan::of(range.clone())).await?;
             for (key, _) in &page.entries {

@@ -14,7 +14,7 @@ use crate::node::{
     Vitals,
 };
 use crate::partition::metadata::Metadata;
-use crate::partition::spread::{Crowding, Racks};
+use crate::partition::spread::{CrowdedRack, Racks};
 use crate::quic::{Client, ClientError};
 
 /// Time after which a member counts as not answering.
@@ -422,7 +422,9 @@ fn examine_partitions(metadata: &Metadata) -> PartitionFindings {
             if racks.is_under_replicated(partition_state, topic.spec.replicas) {
                 under_replicated += 1;
             }
-            if let Some(Crowding { rack, replicas }) = racks.crowding(partition_state.original_replicas()) {
+            if let Some(CrowdedRack { rack, replicas }) =
+                racks.find_crowded_rack(partition_state.original_replicas())
+            {
                 let topic = topic.spec.name.clone();
                 crowded.push(CrowdedPartition { topic, partition, rack: rack.to_owned(), replicas });
             }

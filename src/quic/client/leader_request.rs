@@ -312,7 +312,7 @@ impl LeaderRequest {
         predecessor: Option<Stamp>,
         is_standalone: bool,
     ) {
-        let acks = self.question.produce().map(|produce| produce.acks);
+        let acks = self.question.as_produce().map(|produce| produce.acks);
         // A batch that may have been written is sent even if the ISR is too small, because the leader can confirm that it is committed.
         if acks == Some(Acks::All)
             && let Some(shortage) = target.isr_shortage()
@@ -338,7 +338,7 @@ impl LeaderRequest {
             let payload = None;
             State::Probing(send_question(probe, payload))
         } else {
-            let question = self.question.clone().after(predecessor);
+            let question = self.question.clone().with_preceding_batch(predecessor);
             State::Waiting(send_question(question, self.payload.clone()))
         };
         self.next_leader_check_at = Instant::now() + LEADER_CHECK_INTERVAL;

@@ -160,7 +160,7 @@ async fn renew(session: ClientSession, _renewal_stopped: SetOnDrop<bool>) {
         match timeout_at(wake_at, take_first_ready(&mut renewals_in_flight)).await {
             Ok(Ok(())) => {}
             // The certificate is revoked or invalid, or an operator has ended the session.
-            Ok(Err(ClientError::Rejected(Rejection::Denied(_)))) => return session.abandon(),
+            Ok(Err(ClientError::Rejected(Rejection::Denied(_)))) => return session.mark_lease_lost(),
             Ok(Err(_)) => sleep(RETRY_DELAY).await,
             // No answer in time. The node may be gone although its connection is still open, so try another node next.
             Err(_elapsed) => client.prefer_next_node(),

@@ -178,13 +178,13 @@ impl ClientSession {
     pub async fn end(&self) -> Result<(), ClientError> {
         let _release_guard = self.client.begin_release();
         self.client.fail_if_reached(Stage::Stopping).await?;
-        if lock(&self.sequence_numbers).is_finished() {
+        if lock(&self.sequence_numbers).has_ended() {
             return Ok(());
         }
         let deadline = self.client.now() + self.client.request_timeout();
         // This reserved sequence number ends the session.
         self.send_command(Ticket::END, &NO_COMMAND, deadline).await?;
-        lock(&self.sequence_numbers).mark_finished();
+        lock(&self.sequence_numbers).mark_ended();
         self.number_freed.notify_waiters();
         Ok(())
     }
@@ -368,8 +368,8 @@ impl ClientSession {
     }
 
     /// Stops relying on the session, which the client can no longer renew.
-    pub(super) fn abandon(&self) {
-        lock(&self.sequence_numbers).abandon();
+    pub(super) fn mark_lease_lost(&self) {
+        lock(&self.sequence_numbers).mark_lease_lost();
     }
 
     /// Returns until when the session certainly lasts, and when it has to be renewed.

@@ -40,7 +40,7 @@ impl Client {
     /// Fails like [`Client::status`].
     pub async fn health(&self, address: &PeerName) -> Result<Option<Health>, ClientError> {
         let reply = self.request(address, NodeRequest::Health.into()).await?;
-        if let Some(health) = Health::of_reply(&reply) {
+        if let Some(health) = Health::from_reply(&reply) {
             return Ok(Some(health));
         }
         match reply {
@@ -89,7 +89,7 @@ impl Client {
         loop {
             let reply = self.request(address, request.into()).await?;
             // Set if the state machine cannot decode the snapshot that it has taken at this index.
-            let unreadable_index = Health::of_reply(&reply).and_then(|health| health.unreadable_state);
+            let unreadable_index = Health::from_reply(&reply).and_then(|health| health.unreadable_state);
             let MachineStatus { applied: applied_index, snapshot: snapshot_index, .. } =
                 decode_machine_status(reply)?.ok_or_else(not_upgraded)?;
             let target_index = *first_applied_index.get_or_insert(applied_index);
@@ -180,7 +180,7 @@ impl Client {
 #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
 fn decode_machine_status(reply: Reply) -> Result<Option<MachineStatus>, ClientError> {
     match reply {
-        Reply::Answer { .. } => Ok(reply.node_answer()),
+        Reply::Answer { .. } => Ok(reply.decode_node_reply()),
         Reply::Rejected(rejection) => Err(rejection.into()),
         other => Err(ClientError::unexpected(&other)),
     }

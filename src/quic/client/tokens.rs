@@ -161,7 +161,7 @@ impl Client {
         // The next request must reach the leader. After this call, the client sends its requests there.
         self.members().await?;
         let reply = self.call(|| NodeRequest::Health.into()).await?;
-        match Health::of_reply(&reply) {
+        match Health::from_reply(&reply) {
             Some(health) => Ok(health.pending_joins),
             // An earlier release reports no health.
             None => Ok(Vec::new()),
@@ -201,7 +201,7 @@ impl Client {
             .request(&local_node.address, NodeRequest::Enroll(EnrollmentRequest::Preview(joiner)).into())
             .await?;
         let Reply::Answer { .. } = reply else { return Err(unexpected(&reply)) };
-        match reply.node_answer() {
+        match reply.decode_node_reply() {
             Some(EnrollmentResponse::Preview(replaced_member)) => Ok(replaced_member),
             Some(EnrollmentResponse::Refused(refusal)) => Err(refusal.into()),
             other => Err(unexpected(&other)),
@@ -265,7 +265,7 @@ impl Client {
             let reply = client.call(|| request.clone()).await?;
             let Reply::Answer { .. } = reply else { return Err(unexpected(&reply)) };
             // A node of an earlier release passes the request to its state machine, so the answer cannot be decoded.
-            match reply.node_answer().ok_or(JoinRefusal::FeatureLevel)? {
+            match reply.decode_node_reply().ok_or(JoinRefusal::FeatureLevel)? {
                 EnrollmentResponse::Pending => sleep(POLL_INTERVAL).await,
                 EnrollmentResponse::Refused(refusal) => return Err(refusal.into()),
                 response @ (EnrollmentResponse::Done

@@ -15,7 +15,7 @@ use super::watch::POLL_INTERVAL_MIN;
 use super::{LONG_POLL_DURATION_MAX, expect_committed};
 use crate::application::kv;
 use crate::application::typed::encoding::{
-    self, CommandResult, Messages, Mode, QueryResult, check_round_trip, decode_command_result,
+    self, CommandResult, Messages, QueryMode, QueryResult, check_round_trip, decode_command_result,
 };
 use crate::application::typed::{DatabaseApi, OnDatabase, Replicated};
 use crate::base::codec;
@@ -272,12 +272,12 @@ impl<T: Messages> TypedClient<'_, T> {
             // The arms that do not return are those in which the command has to wait for a later version.
             let (needed_version, active_version) = match decode_command_result(&encoded_result) {
                 Ok(CommandResult::Answer(answer)) => return Ok((position.index, answer)),
-                Ok(CommandResult::TooEarly(active_version)) => (T::version_for(command), active_version),
+                Ok(CommandResult::TooEarly(active_version)) => (T::needed_version(command), active_version),
                 Ok(CommandResult::NoMachine) => {
                     // The cluster runs only the key-value store, so the command needs at least the next version.
                     let active_version = self.active_version_of_store().await?;
                     let next_version = active_version.saturating_add(1);
-                    (T::version_for(command).max(next_version), active_version)
+                    (T::needed_version(command).max(next_version), active_version)
                 }
                 Ok(CommandResult::Malformed) => return Err(Self::undecodable_error("command", command)),
                 Ok(CommandResult::Unencodable(reason)) => {
@@ -295,10 +295,12 @@ impl<T: Messages> TypedClient<'_, T> {
     /// Returns the active version of a cluster that has only the key-value store. Fails if no later version can add `T`.
     async fn active_version_of_store(&self) -> Result<u16, ClientError> {
         let reply = self.client.call(|| NodeRequest::Health.into()).await?;
-        let status: Option<MachineStatus> = reply.node_answer();
+        let status: Option<MachineStatus> = reply.decode_node_reply();
         // The *rules* of a state machine are its name and its versions.
         let Some(active_rules) = status.and_then(|status| status.in_force) else { return Ok(FIRST_VERSION) };
-        T::supported().check(&active_rules).map_err(|mismatch| ClientError::Answer(mismatch.to_string()))?;
+        T::supported_rules()
+            .check(&active_rules)
+            .map_err(|mismatch| ClientError::Answer(mismatch.to_string()))?;
         Ok(active_rules.version)
     }
 
@@ -351,7 +353,7 @@ impl<T: Messages> TypedClient<'_, T> {
         loop {
             let next_poll_at = Instant::now() + POLL_INTERVAL_MIN;
             let send = |encoded_query| self.client.watch_query(encoded_query);
-            if let Some(reply) = self.send_query(query, Mode::Watch, send).await? {
+            if let Some(reply) = self.send_query(query, QueryMode::Watch, send).await? {
                 return Ok(reply);
             }
             sleep_until(next_poll_at).await;
@@ -364,7 +366,7 @@ impl<T: Messages> TypedClient<'_, T> {
         query: &T::Query,
         send: impl Fn(Bytes) -> F,
     ) -> Result<T::Reply, ClientError> {
-        match self.send_query(query, Mode::Now, send).await? {
+        match self.send_query(query, QueryMode::Now, send).await? {
             Some(reply) => Ok(reply),
             // Only a watch may be answered with `Waits`.
             None => Err(ClientError::unexpected(&QueryResult::<()>::Waits)),
@@ -375,10 +377,10 @@ impl<T: Messages> TypedClient<'_, T> {
     async fn send_query<F: Future<Output = Result<Answered, ClientError>>>(
         &self,
         query: &T::Query,
-        mode: Mode,
+        mode: QueryMode,
         send: impl Fn(Bytes) -> F,
     ) -> Result<Option<T::Reply>, ClientError> {
-        let encode_with_mode = |mode: Option<Mode>| {
+        let encode_with_mode = |mode: Option<QueryMode>| {
             encoding::query::<T>(query, mode)
                 .map_err(|error| encoding_error("the query cannot be encoded", &error))
         };

@@ -93,7 +93,7 @@ impl Client {
             // The log may have other entries after the revision, so fail only if `start_index` is beyond the applied index.
             // Any query returns that index.
             let applied_index = self.query(Query::Count(any_key).encode()).await?.applied;
-            position.check_known_at(applied_index)?;
+            position.check_not_ahead_of(applied_index)?;
         }
         Ok(Watch { client: self.clone(), position })
     }

@@ -155,7 +155,7 @@ impl TrustedPeer {
         let should_check_name = !is_node;
         state
             .policy
-            .check_certificate(&self.sender, should_check_name)
+            .check_not_revoked(&self.sender, should_check_name)
             .map_err(|denial| denial.to_string())?;
         let authorities = Arc::clone(&state.authorities);
         let revision = state.authorities_revision;

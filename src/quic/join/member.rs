@@ -141,7 +141,7 @@ async fn answer_join(
 fn audit_outcome(audit_log: &AuditLog, remote_address: SocketAddr, outcome: &JoinOutcome) {
     match outcome {
         JoinOutcome::Refused(refusal) => {
-            audit_log.record_unauthenticated(remote_address, "join", Err(&refusal.to_string()))
+            audit_log.log_unauthenticated(remote_address, "join", Err(&refusal.to_string()))
         }
         JoinOutcome::Welcome(welcome) => {
             let mut message = format!("admitted as node {}", welcome.node);
@@ -151,7 +151,7 @@ fn audit_outcome(audit_log: &AuditLog, remote_address: SocketAddr, outcome: &Joi
             {
                 message += &format!(", with certificate {certificate_id}");
             }
-            audit_log.record_unauthenticated(remote_address, "join", Ok(&message));
+            audit_log.log_unauthenticated(remote_address, "join", Ok(&message));
         }
         JoinOutcome::Wait(_) => {}
     }

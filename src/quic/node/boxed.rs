@@ -106,9 +106,9 @@ impl<P: DerefMut<Target: StateMachine>> StateMachine for IndirectMachine<P> {
 }
 
 /// An observer that calls a function with each event of a node.
-pub(crate) struct OnEvent(pub(crate) fn(&Event));
+pub(crate) struct EventCallback(pub(crate) fn(&Event));
 
-impl Observer<BoxedMachine> for OnEvent {
+impl Observer<BoxedMachine> for EventCallback {
     fn output(&mut self, _now: Instant, output: &Output) {
         let Self(callback) = self;
         if let Output::Event(event) = output {

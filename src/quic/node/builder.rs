@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::embedded::Embedded;
+use super::embedded::Application;
 use super::launch::{LaunchError, OwnerResources, Parts, RunningNode, system_error};
 use super::memory::{MemoryBudget, index_bytes};
 use super::settings::NodeSettings;
@@ -119,12 +119,12 @@ impl NodeBuilder {
         S: StateMachine + Send + 'static,
         O: Observer<S> + Send + 'static,
     {
-        self.start_embedded(Box::new((state_machine, observer)))
+        self.start_application(Box::new((state_machine, observer)))
     }
 
     /// The part of [`start`](Self::start) that is not generic, so that it is compiled only once.
-    fn start_embedded(self, embedded: Box<dyn Embedded>) -> Result<RunningNode, LaunchError> {
-        let start = || NodeSettings::from(self).open_and_start(OwnerResources::none(), embedded);
+    fn start_application(self, application: Box<dyn Application>) -> Result<RunningNode, LaunchError> {
+        let start = || NodeSettings::from(self).open_and_start(OwnerResources::none(), application);
         match run_blocking(start) {
             Ok(start_result) => start_result,
             Err(error) => Err(system_error("cannot start a thread", error)),
@@ -151,8 +151,8 @@ impl NodeBuilder {
         St: Storage + Send + 'static,
         C: Clock + Send + 'static,
     {
-        let embedded = Box::new((state_machine, observer));
-        NodeSettings::from(self).start_on(parts.boxed(), OwnerResources::none(), embedded)
+        let application = Box::new((state_machine, observer));
+        NodeSettings::from(self).start_on(parts.boxed(), OwnerResources::none(), application)
     }
 }
 
@@ -166,10 +166,10 @@ impl From<NodeBuilder> for NodeSettings {
             open_socket: Arc::new(Environment::system),
             data_dir,
             credentials,
-            connections: limits,
+            connection_limits: limits,
             recorder,
             options: StartOptions::default(),
-            shared: None,
+            settings_for_joiners: None,
             lineage_sender: None,
         }
     }

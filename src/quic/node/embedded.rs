@@ -17,7 +17,7 @@ use crate::driver::{Clock, Meter, Observer, Watcher};
 use crate::node::{Durable, NodeMachine, StartError};
 
 /// An application's state machine and observer. The only implementation is the pair `(state_machine, observer)`.
-pub(crate) trait Embedded: Send {
+pub(crate) trait Application: Send {
     fn state_machine(&self) -> &dyn StateMachine;
 
     /// Starts the sans-IO node with this state machine, from the `durable` state that was read from the store.
@@ -55,7 +55,7 @@ pub(crate) struct LibraryObservers {
 /// The pairs are nested, because a pair of observers implements [`Observer`], but a triple does not.
 pub(super) type OwnerObservers = (Meter, (ReachabilityTracker, LineageNotifier));
 
-impl<S, O> Embedded for (S, O)
+impl<S, O> Application for (S, O)
 where
     S: StateMachine + Send + 'static,
     O: Observer<S> + Send + 'static,

@@ -36,7 +36,7 @@ pub(crate) fn warnings(config: &Config, has_gossip: bool) -> Vec<String> {
         );
     }
     // `checked` validates the configuration, and returns it with oversized limits lowered.
-    let are_limits_lowered = config.clone().checked().is_ok_and(|effective| effective != *config);
+    let are_limits_lowered = config.clone().into_validated().is_ok_and(|effective| effective != *config);
     if are_limits_lowered {
         warnings.push("some limits are lowered, so that a command or a batch fits into one message and into the write buffer".to_owned());
     }

@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tracing::Instrument as _;
 
 use super::disk_usage::DiskUsageSampler;
-use super::embedded::{BoxedClock, Embedded, LibraryObservers, OwnerObservers};
+use super::embedded::{Application, BoxedClock, LibraryObservers, OwnerObservers};
 use super::expiry_gauge::ExpiryGauge;
 use super::settings::NodeSettings;
 use super::transport::TransportSettings;
@@ -178,11 +178,11 @@ impl OwnerResources {
 impl NodeSettings {
     /// Opens the node's sockets and its data directory, and starts the node on them.
     ///
-    /// `embedded` holds the application's state machine and observer.
+    /// `application` holds the application's state machine and observer.
     pub(super) fn open_and_start(
         self,
         mut owner_resources: OwnerResources,
-        embedded: Box<dyn Embedded>,
+        application: Box<dyn Application>,
     ) -> Result<RunningNode, LaunchError> {
         let NodeSettings { config, bind, data_dir, credentials, .. } = &self;
         self.check_identity()?;
@@ -202,8 +202,8 @@ impl NodeSettings {
             None => None,
         };
         // From here on, the store waits for a free file descriptor instead of failing.
-        folder.begin_service()?;
-        if let Some(on_disk_state) = embedded.state_machine().stored() {
+        folder.enable_descriptor_wait()?;
+        if let Some(on_disk_state) = application.state_machine().stored() {
             on_disk_state.set_default_directory(data_dir);
         }
         let disk_usage_sampler = DiskUsageSampler::start(data_dir.clone());
@@ -212,7 +212,7 @@ impl NodeSettings {
         drop(span_guard);
         let clock = TokioClock::start();
         let parts = Parts { seams: environment, gossip: gossip_environment, storage, durable, clock };
-        self.start_on(parts.boxed(), owner_resources, embedded)
+        self.start_on(parts.boxed(), owner_resources, application)
     }
 
     /// Starts the node on `parts`, with a thread for its store and a tokio task for its driver.
@@ -222,9 +222,9 @@ impl NodeSettings {
         self,
         parts: Parts<Box<dyn Storage>, BoxedClock>,
         owner_resources: OwnerResources,
-        embedded: Box<dyn Embedded>,
+        application: Box<dyn Application>,
     ) -> Result<RunningNode, LaunchError> {
-        self.launch(parts, ThreadWorkers::start, Box::new(tokio::spawn), owner_resources, embedded)
+        self.launch(parts, ThreadWorkers::start, Box::new(tokio::spawn), owner_resources, application)
     }
 
     /// Assembles and starts the node. `start_workers` starts the workers that access the store, and `spawn` runs the driver.
@@ -236,7 +236,7 @@ impl NodeSettings {
         start_workers: fn(St, &mut dyn ObservedNode) -> io::Result<W>,
         spawn: Box<dyn FnOnce(DriverFuture) -> DriverJoinHandle + '_>,
         mut owner_resources: OwnerResources,
-        embedded: Box<dyn Embedded>,
+        application: Box<dyn Application>,
     ) -> Result<RunningNode, LaunchError> {
         self.check_identity()?;
         // All tasks of the node start inside this span, so that each log line carries the node's ID.
@@ -253,8 +253,8 @@ impl NodeSettings {
         // The node gets a separate seed. Flight recordings contain it, so no other secret may be derivable from it.
         let seed = environment.entropy.child("node", 0);
         // Some observers need the transport, so they are attached after it has started.
-        let attach_observers = embedded.start(&self, seed, durable, clock.now())?;
-        let NodeSettings { config, credentials, connections: connection_limits, .. } = self;
+        let attach_observers = application.start(&self, seed, durable, clock.now())?;
+        let NodeSettings { config, credentials, connection_limits, .. } = self;
         let (recorder, recorder_trigger) = match self.recorder {
             Some(recorder_settings) => {
                 let redaction_key = RedactionKey::draw(&mut environment.entropy.stream("flight key", 0));
@@ -288,9 +288,9 @@ impl NodeSettings {
         let workers = start_workers(storage, &mut *node)
             .map_err(|error| system_error("cannot start the storage thread", error))?;
         let mut driver = EventLoop::new(node, clock, transport, workers, inbox_receiver);
-        driver.inputs = input_receiver;
+        driver.transport_inputs = input_receiver;
         let disk_usage_sampler = owner_resources.disk_usage_sampler.take();
-        driver.describe_host(vitals_callback(&certificate_reloader, &handle, disk_usage_sampler));
+        driver.set_host_describer(vitals_callback(&certificate_reloader, &handle, disk_usage_sampler));
         tracing::info!(
             address = %config.address,
             listening = environment.socket.local_addr().ok().map(tracing::field::display),
@@ -332,7 +332,7 @@ fn vitals_callback(
     Box::new(move |vitals| {
         certificate_reloader.fill_vitals(vitals);
         // Of the connected callers, report the one whose certificate expires first.
-        vitals.caller_expires = caller_expiries.first();
+        vitals.caller_expires = caller_expiries.earliest();
         if let Some(disk_usage_sampler) = &disk_usage_sampler {
             disk_usage_sampler.fill_vitals(vitals);
         }

@@ -77,7 +77,7 @@ impl MemoryBudget {
 
     /// Infers the budget from the size of the cache of recent records. Returns `None` if no valid budget results.
     #[cfg(feature = "config-base")]
-    pub(crate) fn of_replicas(settings: &replicas::Settings) -> Option<MemoryBudget> {
+    pub(crate) fn from_replica_settings(settings: &replicas::Settings) -> Option<MemoryBudget> {
         let budget_bytes = settings.tail_bytes.checked_mul(RECORD_CACHE_DIVISOR)?;
         MemoryBudget::new(budget_bytes)
     }

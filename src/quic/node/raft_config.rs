@@ -201,7 +201,7 @@ impl RaftConfig {
         let limits = Limits {
             lease_reads: self.lease_reads,
             // This allows for DNS caches if the address is a name.
-            address_cache_time: Limits::cache_time_of(&address),
+            address_cache_time: Limits::address_cache_time_for(&address),
             ..Limits::default()
         };
         let node_config = Config {

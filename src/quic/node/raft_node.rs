@@ -191,7 +191,7 @@ impl RaftNode {
     /// Returns whether this node is ready and, if not, why. Returns `None` if the node has stopped.
     pub async fn health(&self) -> Option<Health> {
         let reply = self.handle.request(Caller::Operator, NodeRequest::Health.into()).await?;
-        Health::of_reply(&reply)
+        Health::from_reply(&reply)
     }
 
     /// Sets the priority of this node in the choice of the Raft leader. The value lasts until the node stops.

@@ -36,7 +36,7 @@ pub(crate) struct NodeSettings {
     pub(crate) open_socket: OpenSocket,
     pub(crate) data_dir: PathBuf,
     pub(crate) credentials: Credentials,
-    pub(crate) connections: ConnectionLimits,
+    pub(crate) connection_limits: ConnectionLimits,
     /// The settings of the flight recorder. `None` disables it.
     pub(crate) recorder: Option<recorder::Settings>,
     /// The memory in which the store caches its index of partition records on disk.
@@ -44,7 +44,7 @@ pub(crate) struct NodeSettings {
     /// The settings of the sans-IO node that `config` lacks, such as its bootstrap policy and its leader priority.
     pub(crate) options: StartOptions,
     /// The settings that a joining node inherits. With `None`, the node serves no join requests.
-    pub(crate) shared: Option<SharedSettings>,
+    pub(crate) settings_for_joiners: Option<SharedSettings>,
     /// If this is set, the node sends its cluster's ID (the lineage) on it, as soon as that ID is durable.
     pub(crate) lineage_sender: Option<oneshot::Sender<Lineage>>,
 }

@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 use tokio::task::{JoinSet, spawn_blocking};
 
-use super::boxed::{BoxedMachine, OnEvent};
+use super::boxed::{BoxedMachine, EventCallback};
 use super::clients::{Clients, OperatorSource};
-use super::embedded::Embedded;
+use super::embedded::Application;
 use super::launch::{DriverFuture, DriverJoinHandle, OwnerResources, system_error};
 use super::lineage_notifier::LineageNotifier;
 use super::reachability;
@@ -95,9 +95,9 @@ impl RaftNodeBuilder {
                 None => OperatorSource::Development,
             };
             let (settings, temp_dir) = self.config.into_settings(self.bind_address, self.memory_budget)?;
-            let ignore_events = OnEvent(|_| ());
-            let embedded = Box::new((state_machine, ignore_events));
-            RaftNode::launch(settings, operator_source, temp_dir.map(Arc::new), embedded)
+            let ignore_events = EventCallback(|_| ());
+            let application = Box::new((state_machine, ignore_events));
+            RaftNode::launch(settings, operator_source, temp_dir.map(Arc::new), application)
         };
         Box::pin(async { spawn_blocking(start_node).await.map_err(|_| RaftNodeError::Cancelled)? })
     }
@@ -163,12 +163,12 @@ impl RaftNode {
 
     /// Starts a node and its client. This blocks.
     ///
-    /// `embedded` holds the application's state machine and observer. The node keeps `temp_dir` alive until it stops.
+    /// `application` holds the application's state machine and observer. The node keeps `temp_dir` alive until it stops.
     pub(crate) fn launch(
         settings: NodeSettings,
         operator_source: OperatorSource,
         temp_dir: Option<Arc<tempfile::TempDir>>,
-        embedded: Box<dyn Embedded>,
+        application: Box<dyn Application>,
     ) -> Result<RaftNode, RaftNodeError> {
         if is_clock_paused() {
             tracing::warn!(
@@ -180,7 +180,7 @@ impl RaftNode {
             settings,
             operator_source,
             temp_dir,
-            Box::new(|settings, owner_resources| settings.open_and_start(owner_resources, embedded)),
+            Box::new(|settings, owner_resources| settings.open_and_start(owner_resources, application)),
         )
     }
 
@@ -209,10 +209,10 @@ impl RaftNode {
     {
         let settings = NodeSettings {
             open_socket: Arc::new(open_socket),
-            shared: Some(SharedSettings::default()),
+            settings_for_joiners: Some(SharedSettings::default()),
             ..builder.into()
         };
-        let embedded = Box::new((state_machine, observer));
+        let application = Box::new((state_machine, observer));
         let start_node = |settings: NodeSettings, owner_resources| {
             let node_id = settings.config.id;
             let parts_with_workers = parts.convert(|disk| DiskWorkers::new(disk, node_id));
@@ -222,7 +222,7 @@ impl RaftNode {
                 |workers, _node| Ok(workers),
                 Box::new(spawn_driver),
                 owner_resources,
-                embedded,
+                application,
             )
         };
         let operator_source = OperatorSource::Supplied(Box::new(operator_credentials));
@@ -246,7 +246,7 @@ impl RaftNode {
             .map_err(|error| system_error(&format!("cannot listen on {}", settings.bind), error))?;
         let client = Client::open(&client_environment, &settings.credentials, client_config.clone())?;
         // A node serves join requests only if it has settings for the joining nodes to inherit.
-        let (join_queue, join_task) = match settings.shared.take() {
+        let (join_queue, join_task) = match settings.settings_for_joiners.take() {
             Some(shared_settings) => {
                 let (queue, task) = join::member::join_service(client.clone(), shared_settings);
                 (Some(queue), Some(task))

@@ -16,8 +16,8 @@ use rcgen::{
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use super::credentials::{
-    claims_issuer, is_self_signed, read_certificates, read_keys, read_without_keys, unreadable, unwritable,
-    write_pair,
+    claims_issuer, is_self_signed, read_certificates, read_keys, read_without_keys, unreadable_file_error,
+    unwritable_file_error, write_pair,
 };
 use super::identity::dns_names_of;
 use super::issuer::{Issuer, IssuerError};
@@ -154,7 +154,7 @@ impl Authority {
         let issuer = Issuer::new(first_key, certificates).map_err(|error| {
             let faulty_path =
                 if matches!(error, IssuerError::UnusableKey) { &key_path } else { &certificate_path };
-            unreadable(faulty_path, error.to_string())
+            unreadable_file_error(faulty_path, error.to_string())
         })?;
         let certificate_pem = read_without_keys(&certificate_path)?;
         Ok(Authority { key_source: KeySource::System, issuer, certificate_pem })
@@ -177,7 +177,7 @@ impl Authority {
     ///
     /// Returns `false` for a missing or empty file.
     #[cfg(feature = "config-base")]
-    pub(crate) fn is_foreign(path: &Path) -> bool {
+    pub(crate) fn has_foreign_content(path: &Path) -> bool {
         let has_content = path.metadata().is_ok_and(|metadata| metadata.len() > 0);
         if !has_content {
             return false;
@@ -194,7 +194,7 @@ impl Authority {
     pub fn protect(dir: &Path) -> Result<(), CredentialsError> {
         let path = dir.join(KEY_FILE);
         let result = fs::File::open(&path).and_then(|file| restrict_to_owner(&file));
-        result.map_err(|error| unwritable(&path, &error))
+        result.map_err(|error| unwritable_file_error(&path, &error))
     }
 
     /// Returns whether `dir` contains both `ca.pem` and `ca.key`.

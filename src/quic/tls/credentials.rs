@@ -100,7 +100,7 @@ impl Credentials {
             authorities = [roots, intermediates].concat();
         }
         if authorities.is_empty() {
-            return Err(unreadable(
+            return Err(unreadable_file_error(
                 authority_path,
                 "it lacks the certificate of the cluster's CA; append ca.pem".to_owned(),
             ));
@@ -126,7 +126,7 @@ impl Credentials {
     pub fn write(&self, certificate_path: &Path, key_path: &Path) -> Result<(), CredentialsError> {
         if certificate_path == key_path {
             return write_file(key_path, self.to_pem().as_bytes(), Visibility::Owner)
-                .map_err(|error| unwritable(key_path, &error));
+                .map_err(|error| unwritable_file_error(key_path, &error));
         }
         write_pair(certificate_path, certificates_in_pem(&self.chain), key_path, &self.key)
     }
@@ -241,11 +241,11 @@ pub(super) fn write_pair(
     let key_pem = key_to_pem(key);
     let staged_certificates =
         StagedFile::prepare(certificate_path, certificates.as_ref(), Visibility::Everyone)
-            .map_err(|error| unwritable(certificate_path, &error))?;
+            .map_err(|error| unwritable_file_error(certificate_path, &error))?;
     let staged_key = StagedFile::prepare(key_path, key_pem.as_bytes(), Visibility::Owner)
-        .map_err(|error| unwritable(key_path, &error))?;
-    staged_certificates.publish().map_err(|error| unwritable(certificate_path, &error))?;
-    staged_key.publish().map_err(|error| unwritable(key_path, &error))
+        .map_err(|error| unwritable_file_error(key_path, &error))?;
+    staged_certificates.publish().map_err(|error| unwritable_file_error(certificate_path, &error))?;
+    staged_key.publish().map_err(|error| unwritable_file_error(key_path, &error))
 }
 
 pub(crate) fn certificates_in_pem(certificates: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
@@ -302,7 +302,7 @@ impl CertificateId {
         }
         if ids.len() > 1 {
             let id_list = Vec::from_iter(ids).join(", ");
-            return Err(unreadable(
+            return Err(unreadable_file_error(
                 path,
                 format!("it has several certificates; name each by its ID: {id_list}"),
             ));
@@ -398,7 +398,7 @@ pub(crate) fn read_pem(path: &Path) -> Result<Vec<u8>, CredentialsError> {
         let is_missing = error.kind() == std::io::ErrorKind::NotFound;
         let advice =
             if is_missing { "; `rivven-cluster certs` creates the certificates of a cluster" } else { "" };
-        unreadable(path, format!("{error}{advice}"))
+        unreadable_file_error(path, format!("{error}{advice}"))
     })?;
     let content = BYTE_ORDER_MARKS.iter().find_map(|mark| bytes.strip_prefix(*mark)).unwrap_or(&bytes);
     // PEM is ASCII, so dropping the zero bytes decodes UTF-16 in either byte order.
@@ -413,16 +413,17 @@ pub(crate) fn read_without_keys(path: &Path) -> Result<Vec<u8>, CredentialsError
     if String::from_utf8_lossy(&read_pem(path)?).contains("PRIVATE KEY") {
         return Ok(certificates_in_pem(read_certificates(path)?).into_bytes());
     }
-    fs::read(path).map_err(|error| unreadable(path, error.to_string()))
+    fs::read(path).map_err(|error| unreadable_file_error(path, error.to_string()))
 }
 
 /// Reads all certificates of a file. Fails if it has none.
 pub(super) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
     let text = read_pem(path)?;
     let certificates = CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>();
-    let certificates = certificates.map_err(|error| unreadable(path, describe_pem_error(&error)))?;
+    let certificates =
+        certificates.map_err(|error| unreadable_file_error(path, describe_pem_error(&error)))?;
     if certificates.is_empty() {
-        return Err(unreadable(path, "it contains no certificate in PEM format".to_owned()));
+        return Err(unreadable_file_error(path, "it contains no certificate in PEM format".to_owned()));
     }
     Ok(certificates)
 }
@@ -443,7 +444,7 @@ pub(super) fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, Cred
     } else {
         describe_pem_error(&error)
     };
-    Err(unreadable(path, reason))
+    Err(unreadable_file_error(path, reason))
 }
 
 /// Word in the header of a key that is protected by a passphrase, in all of its formats.
@@ -451,11 +452,11 @@ const ENCRYPTED_MARKER: &[u8] = b"ENCRYPTED";
 /// The byte order marks of UTF-8, UTF-16LE and UTF-16BE.
 const BYTE_ORDER_MARKS: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
 
-pub(crate) fn unreadable(path: &Path, reason: String) -> CredentialsError {
+pub(crate) fn unreadable_file_error(path: &Path, reason: String) -> CredentialsError {
     CredentialsError::Unreadable { path: redact_path(path), reason }
 }
 
-pub(crate) fn unwritable(path: &Path, error: &std::io::Error) -> CredentialsError {
+pub(crate) fn unwritable_file_error(path: &Path, error: &std::io::Error) -> CredentialsError {
     // The message is redacted, too, because the error of a temporary file contains the path.
     CredentialsError::Unwritable { path: redact_path(path), reason: redact(&error.to_string()) }
 }

@@ -229,7 +229,8 @@ impl<R: Read> Backup<R> {
             source_node,
             self.owner.node,
             self.wall_clock,
-            (Origin::Restore, self.new_cluster_id),
+            Origin::Restore,
+            self.new_cluster_id,
         )?;
         if let Some(imported_snapshot) = &self.imported_snapshot {
             recovery = recovery.with_import(imported_snapshot);

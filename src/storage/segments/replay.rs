@@ -27,7 +27,7 @@ use super::logs::{self, LocatedChange, LogBounds};
 use super::record::{RecordHeader, SEGMENT_HEADER_BYTES, padded_record_bytes};
 use crate::base::id::{Offset, PartitionId};
 use crate::partition::log::{Logs, Stored, Summaries, What};
-use crate::partition::upkeep::Ranges;
+use crate::partition::upkeep::OffsetRanges;
 use crate::raft::Entry;
 
 /// Serial number of the first record of a log.
@@ -62,7 +62,7 @@ pub(super) struct Replay {
     pub(super) all_batches: Option<Logs<()>>,
     /// Offsets of partition records whose last copy is damaged or is a placeholder. They may have been deleted since.
     #[serde(skip)]
-    lost: Ranges,
+    lost: OffsetRanges,
     /// The first damaged record without a seal that the replay has tolerated.
     #[serde(skip)]
     pub(super) first_unconfirmed_record: Option<RecordLocation>,
@@ -347,7 +347,7 @@ impl Replay {
         let LogBounds { partition, start, end, high_watermark } = bounds;
         self.index.set_bounds(bounds);
         if let Some(all_batches) = &mut self.all_batches {
-            all_batches.extend_to(partition, start..end, high_watermark);
+            all_batches.set_offsets(partition, start..end, high_watermark);
         }
         self.summaries.change(partition, &What::Trim(start));
     }
@@ -423,7 +423,7 @@ impl Replay {
         // Each log's summary begins with only its bounds, and is then filled with the replayed batches.
         let mut log_summaries: Vec<Stored> = empty_logs.stored();
         for summary in &mut log_summaries {
-            replayed_summaries.fill(summary);
+            replayed_summaries.merge_runs_into(summary);
         }
         empty_logs.with_summaries(log_summaries)
     }

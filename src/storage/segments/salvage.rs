@@ -153,7 +153,7 @@ impl<F: Folder> Salvage<F> {
                 // The state record has the true bounds, which lost records may have changed.
                 for bounds in &state.logs {
                     self.logs.change(bounds.partition, &What::Truncate(bounds.end));
-                    self.logs.extend_to(bounds.partition, bounds.start..bounds.end, bounds.high_watermark);
+                    self.logs.set_offsets(bounds.partition, bounds.start..bounds.end, bounds.high_watermark);
                 }
                 self.state = state.into_owned();
             }
@@ -177,7 +177,7 @@ impl<F: Folder> Salvage<F> {
                     let log = self.logs.get(partition);
                     let start = log.map(|log| log.start()).unwrap_or_default();
                     let high_watermark = log.map(|log| log.high_watermark()).unwrap_or_default();
-                    self.logs.extend_to(partition, start..batch.end(), high_watermark);
+                    self.logs.set_offsets(partition, start..batch.end(), high_watermark);
                 } else {
                     self.logs.append(partition, batch);
                 }

@@ -84,7 +84,7 @@ pub(super) fn cluster_tag_of(cluster: &ClusterName) -> [u8; 4] {
 }
 
 /// Returns the hash that identifies a version of the metadata.
-pub(crate) fn hash_of(metadata: &[u8]) -> u32 {
+pub(crate) fn hash_metadata(metadata: &[u8]) -> u32 {
     let hash = xxh3_64(metadata).to_le_bytes();
     u32::from_le_bytes([hash[0], hash[1], hash[2], hash[3]])
 }

@@ -38,7 +38,7 @@ fn single_response_cannot_exhaust_memory() {
 fn large_metadata_is_not_accepted_from_third_party() {
     let mut swim = member(3);
     let metadata = vec![7; 100_000];
-    let record = Record { metadata_version: 1, metadata_hash: hash_of(&metadata), ..record(9, 0) };
+    let record = Record { metadata_version: 1, metadata_hash: hash_metadata(&metadata), ..record(9, 0) };
     let question =
         Question::Exchange { wanted: vec![], cards: vec![Card { record, metadata }], accused: vec![] };
     swim.handle(at(1), Input::Asked { call: CallId(0), from: node(2), question });
@@ -154,7 +154,7 @@ pub(super) fn asked_for_metadata(outputs: &[Output]) -> Vec<(u64, CallId)> {
 }
 
 fn described(id: u64, metadata: &[u8]) -> Record {
-    Record { metadata_version: 1, metadata_hash: hash_of(metadata), ..record(id, 1) }
+    Record { metadata_version: 1, metadata_hash: hash_metadata(metadata), ..record(id, 1) }
 }
 
 #[test]

@@ -6,7 +6,7 @@ use super::*;
 /// Member 3 passes on the record with which a member published this version of its metadata.
 fn announce(swim: &mut Swim, millis: u64, id: u64, version: u32, metadata: &[u8]) {
     let metadata_version = version;
-    let metadata_hash = hash_of(metadata);
+    let metadata_hash = hash_metadata(metadata);
     let record = Record { metadata_version, metadata_hash, ..record(id, version.into()) };
     let metadata = Some(metadata).filter(|bytes| bytes.len() <= METADATA_INLINE_MAX);
     hears(swim, millis, 3, &[Update::Alive { record, metadata }]);

@@ -182,7 +182,7 @@ impl Volume {
         match &result {
             Ok(()) => journal.record_detail(lane, description),
             Err(error) => {
-                lock(&context.site.node_faults).record_write_failure(kernel.id);
+                lock(&context.site.node_faults).attribute_write_failure(kernel.id);
                 journal.record_detail(lane, &format!("{description}: {error}"));
             }
         }

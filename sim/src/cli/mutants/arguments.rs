@@ -30,7 +30,7 @@ pub struct Arguments {
     #[arg(long, default_value_t = 1000)]
     pub(super) seeds: u64,
     /// First of the new seeds.
-    #[arg(long, default_value_t = rivven_sim::scenario::kind::FIRST_SHORT_SEED)]
+    #[arg(long, default_value_t = rivven_sim::scenario::kind::LONG_SEED_COUNT)]
     pub(super) from: u64,
     /// Stop a search after this many minutes.
     #[arg(long, value_parser = parse_minutes, default_value = "15")]

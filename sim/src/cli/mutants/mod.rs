@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 use rivven_cluster::primitives::{lock, to_u64, to_usize};
-use rivven_sim::kit::search::{UNSHARDED, each_seed, processors};
+use rivven_sim::kit::search::{UNSHARDED, cpu_count, for_each_seed};
 use rivven_sim::scenario::Scenario;
 
 pub use self::arguments::Arguments;
@@ -72,7 +72,7 @@ pub fn run(arguments: &Arguments) -> Result<Status, String> {
 fn test_in_parallel(mutants: &[&Mutant], test: impl Fn(&Mutant) -> Result<(), String> + Sync) -> usize {
     let failure_count = Mutex::new(0);
     // The indexes of the mutants take the place of seeds.
-    each_seed(0..to_u64(mutants.len()), UNSHARDED, processors(), |index| {
+    for_each_seed(0..to_u64(mutants.len()), UNSHARDED, cpu_count(), |index| {
         let mutant = mutants[to_usize(index)];
         if let Err(error) = test(mutant) {
             println!("FAILED {}: {error}", mutant.id);

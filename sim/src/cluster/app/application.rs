@@ -161,7 +161,7 @@ pub trait Application: Clone {
 
     /// Returns whether extra clients write until the disks are full. Only the built-in application has such clients.
     #[doc(hidden)]
-    fn has_hoarders(&self) -> bool {
+    fn fills_disks(&self) -> bool {
         false
     }
 

@@ -54,7 +54,7 @@ macro_rules! untyped_methods {
         method!($self $(=> $target)?, describe_answer(command: &[u8], answer: &[u8]) -> Option<String>);
         method!($self $(=> $target)?, register(call: &Call, answer: Option<&[u8]>) -> Option<RegisterCall>);
         method!($self $(=> $target)?, coordinates() -> bool);
-        method!($self $(=> $target)?, has_hoarders() -> bool);
+        method!($self $(=> $target)?, fills_disks() -> bool);
         method!($self $(=> $target)?, is_built_in() -> bool);
         method!($self $(=> $target)?, burst_at_ms() -> Option<u64>);
         method!($self $(=> $target)?, silent_command(value: u64) -> Option<Bytes>);

@@ -32,7 +32,7 @@ pub(crate) struct MachineStatus {
     /// Whether the state machine runs on an executor, so that it does not block the node's task.
     pub(crate) is_offloaded: bool,
     /// Whether calls currently come from the node's task, and not from the executor.
-    pub(crate) is_on_task: bool,
+    pub(crate) is_on_node_task: bool,
     /// Source location of the first call from the node's task while the state machine is offloaded, which is a violation.
     blocking_call_location: Option<&'static Location<'static>>,
     /// Whether the state machine has restored a snapshot since the last [`Recorded::take_restored`].
@@ -152,7 +152,7 @@ impl<M> Recorded<M> {
 
     /// Copies everything but the state machine from `other`: its settings, its faults, and the calls that it has recorded.
     #[must_use]
-    pub fn with_records_of(self, other: &Recorded<M>) -> Recorded<M> {
+    pub fn with_wrapper_state_of(self, other: &Recorded<M>) -> Recorded<M> {
         Recorded {
             machine: self.machine,
             executed: other.executed.clone(),
@@ -200,7 +200,7 @@ impl<M> Recorded<M> {
     }
 
     /// Sets whether each [`Change`] is recorded, which the checkers need for a state on disk.
-    pub(crate) fn recording_changes(self, is_recording: bool) -> Recorded<M> {
+    pub(crate) fn with_change_recording(self, is_recording: bool) -> Recorded<M> {
         Recorded { changes: is_recording.then(RefCell::default), ..self }
     }
 
@@ -223,12 +223,12 @@ impl<M> Recorded<M> {
     /// Returns [`has_restored`](Self::has_restored), and resets it.
     pub(crate) fn take_restored(&self) -> bool {
         let has_restored = self.status.get().has_restored;
-        self.update(|status| status.has_restored = false);
+        self.update_status(|status| status.has_restored = false);
         has_restored
     }
 
     /// Modifies the [`MachineStatus`].
-    pub(crate) fn update(&self, modify: impl FnOnce(&mut MachineStatus)) {
+    pub(crate) fn update_status(&self, modify: impl FnOnce(&mut MachineStatus)) {
         let mut status = self.status.get();
         modify(&mut status);
         self.status.set(status);
@@ -248,8 +248,8 @@ impl<M> Recorded<M> {
     #[track_caller]
     fn detect_blocking_call(&self) {
         let location = Location::caller();
-        self.update(|status| {
-            if status.is_offloaded && status.is_on_task {
+        self.update_status(|status| {
+            if status.is_offloaded && status.is_on_node_task {
                 status.blocking_call_location.get_or_insert(location);
             }
         });
@@ -273,13 +273,13 @@ impl<M> Recorded<M> {
     }
 
     /// Starts the fault `divergence`: each [`divergence_probe`] also applies `silent_command`, or else gets a wrong result.
-    pub(crate) fn diverge(&self, silent_command: Option<Bytes>) {
+    pub(crate) fn start_divergence(&self, silent_command: Option<Bytes>) {
         self.silent_command.replace(silent_command);
         self.divergence_count.set(Some(0));
     }
 
     /// Ends the fault `divergence`. Returns how often the state machine has diverged.
-    pub(crate) fn converge(&self) -> u64 {
+    pub(crate) fn end_divergence(&self) -> u64 {
         self.divergence_count.take().unwrap_or_default()
     }
 }
@@ -398,7 +398,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     fn next_deadline(&self) -> Option<Duration> {
         self.detect_blocking_call();
         let deadline = self.machine.next_deadline();
-        self.update(|status| status.reported_deadline = deadline);
+        self.update_status(|status| status.reported_deadline = deadline);
         deadline
     }
 
@@ -509,7 +509,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
             return Err(RestoreError(INJECTED_FAULT_MESSAGE.to_owned()));
         }
         self.machine.restore_as(version, snapshot)?;
-        self.update(|status| status.has_restored = true);
+        self.update_status(|status| status.has_restored = true);
         Ok(())
     }
 }

@@ -24,7 +24,7 @@ impl Checkers {
     /// Checks the outcome of a call that has just ended.
     pub fn on_call(&mut self, report: CallReport) {
         let began_at = Duration::from_nanos(report.began_ns);
-        let Some((rule, period)) = self.service.active_rule(self.recovery) else { return };
+        let Some((rule, period)) = self.service.active_rule(self.recovery_period) else { return };
         if !period.contains(&began_at) || !period.contains(&self.now) {
             return;
         }
@@ -90,7 +90,7 @@ impl Checkers {
 
     /// Counts an election that `node` has won, and checks that the leadership of a healthy quorum does not flap.
     pub(super) fn check_election(&mut self, node: u64) {
-        let Some((rule, period)) = self.service.active_rule(self.recovery) else { return };
+        let Some((rule, period)) = self.service.active_rule(self.recovery_period) else { return };
         if rule != Rule::Availability || !period.contains(&self.now) {
             return;
         }
@@ -136,8 +136,8 @@ impl Checkers {
 
     /// Records that the cluster is disturbed until `until_ms`. Its time to recover begins only then.
     pub(crate) fn extend_recovery(&mut self, cause: Exemption, until_ms: u64) {
-        if until_ms > self.recovery.since {
-            self.recovery.since = until_ms;
+        if until_ms > self.recovery_period.since_ms {
+            self.recovery_period.since_ms = until_ms;
             self.exempt(cause);
         }
     }

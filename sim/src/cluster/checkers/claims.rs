@@ -39,7 +39,7 @@ impl Checkers {
             // Every state has topics, so the claim is never undecidable (`None`).
             Some(are_topics_equal)
         });
-        let backup_index = restored.last;
+        let backup_index = restored.last_index;
         self.on_claim(Claim { when: When::At(backup_index), description, holds });
     }
 

@@ -73,8 +73,8 @@ impl Checkers {
     }
 
     /// Returns whether the leader of a term has begun a leadership transfer.
-    pub fn has_transferred(&self, term: Term) -> bool {
-        self.read_leases.has_transferred(term)
+    pub fn has_begun_transfer(&self, term: Term) -> bool {
+        self.read_leases.has_begun_transfer(term)
     }
 
     /// Checks `process`, the running instance of `node`, at the end of a step. `local_time` is the time on its own clock.

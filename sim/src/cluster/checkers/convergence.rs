@@ -112,7 +112,7 @@ impl Checkers {
         let always_has_space = |_partition, _node| true;
         if replaces_replicas_automatically
             && let Some(metadata) = self.metadata.newest()
-            && let Some(problem) = super::placement::misplacement(metadata, &always_has_space)
+            && let Some(problem) = super::placement::describe_misplaced_partition(metadata, &always_has_space)
         {
             return Some(problem);
         }
@@ -191,7 +191,7 @@ impl Checkers {
     /// Returns `lost_nodes` together with the *stranded* joining nodes, which cannot reach the cluster.
     ///
     /// Such a node is not a member or has no state, and all peers in its configuration are lost.
-    pub fn add_stranded_joiners(&self, shape: &Shape, mut lost_nodes: BTreeSet<u64>) -> BTreeSet<u64> {
+    pub fn with_stranded_joiners(&self, shape: &Shape, mut lost_nodes: BTreeSet<u64>) -> BTreeSet<u64> {
         let members = self.committed.members();
         let is_member = |node: u64| NodeId::new(node).is_some_and(|id| members.contains(id));
         let knows_only_lost_peers =

@@ -27,7 +27,7 @@ use rivven_cluster::wire::codec;
 use super::Rule;
 use super::leases::{CommandEffect, Leases};
 use super::mutual_exclusion::{MutualExclusion, Tenure};
-use super::transactions::{Applied, Transactions};
+use super::transactions::{CommandContext, Transactions};
 use super::watches::{WatchResponse, Watches};
 use super::{Verdict, groups};
 use crate::cluster::app::formats::{
@@ -238,8 +238,11 @@ impl Coordination {
         if is_application_command {
             return;
         }
-        let applied =
-            Applied { at: index, session: ticket.map(|ticket| ticket.session), level: self.feature_level };
+        let applied = CommandContext {
+            at: index,
+            session: ticket.map(|ticket| ticket.session),
+            level: self.feature_level,
+        };
         if let Some(transaction) = decode_transaction(command) {
             if let Some(session) = applied.session {
                 self.transaction_sessions.insert(index, session);
@@ -358,9 +361,9 @@ impl Coordination {
         // In liveness mode, a quorum must serve while the faults of a minority last. Other runs count from the end of all faults.
         let is_liveness_mode = shape.trial.is_some();
         let healed_at_ms = if is_liveness_mode { shape.faults_until } else { shape.quorum_until };
-        let healthy_since_ns = (healed_at_ms + shape.service_bound()) * MILLISECOND;
-        let lifetime_max =
-            Duration::from_secs(SESSION_LIFETIME_SECONDS_MAX).max(Duration::from_millis(shape.timeout()));
+        let healthy_since_ns = (healed_at_ms + shape.recovery_bound_ms()) * MILLISECOND;
+        let lifetime_max = Duration::from_secs(SESSION_LIFETIME_SECONDS_MAX)
+            .max(Duration::from_millis(shape.call_timeout_ms()));
         let delay_max = shape.timing().election_timeout.end * 2 + SLOW_DISK_DELAY_MAX;
         // The store remembers which key prefixes its compacted changes had only if its history began at `SYSTEM_KEYS` or later,
         // and if the run has not lowered the number of those prefixes (`Knob::ChangeGroups`).

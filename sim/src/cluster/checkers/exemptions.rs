@@ -60,7 +60,7 @@ const fn compatibility(sentence: &'static str) -> Justification {
 }
 
 macro_rules! exemptions {
-    ($($name:ident $description:literal $ground:expr,)*) => {
+    ($($name:ident $description:literal $justification:expr,)*) => {
         /// A case that the simulator does not check, or does not let arise.
         #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
         #[non_exhaustive]
@@ -71,8 +71,8 @@ macro_rules! exemptions {
             pub const ALL: &[Exemption] = &[$(Exemption::$name,)*];
 
             /// Returns the justification of this exemption.
-            pub fn ground(self) -> Justification {
-                match self { $(Exemption::$name => $ground,)* }
+            pub fn justification(self) -> Justification {
+                match self { $(Exemption::$name => $justification,)* }
             }
         }
 
@@ -217,7 +217,7 @@ impl Exemption {
                 Exemption::PreparedOperation,
                 has_fault(needs_preparation) && shape.trial != Some(Trial::Graceful),
             ),
-            (Exemption::MinorityDamaged, has_fault(|kind| kind.damages() || kind == Decay)),
+            (Exemption::MinorityDamaged, has_fault(|kind| kind.destroys_durable_data() || kind == Decay)),
             (
                 Exemption::SparedDisk,
                 has_fault(|kind| matches!(kind, FailedSync | FullDisk | ReadErrors | Misdirection)),
@@ -244,7 +244,7 @@ mod tests {
     #[test]
     fn each_exemption_quotes_a_guarantee_a_limit_compatibility_or_a_known_issue() {
         for exemption in Exemption::ALL {
-            let (page, quotation) = match exemption.ground() {
+            let (page, quotation) = match exemption.justification() {
                 Justification::Manual {
                     page: page @ ("guarantees" | "limits" | "reference/compatibility"),
                     sentence,

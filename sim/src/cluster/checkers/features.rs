@@ -51,7 +51,7 @@ impl SupportedLevels {
 }
 
 /// Returns the lowest feature level at which a message may be sent.
-pub fn level_of(message: &Message) -> u16 {
+pub fn required_level_of(message: &Message) -> u16 {
     match message {
         Message::Forwards { .. } => BATCHED_FORWARDS_LEVEL,
         Message::Formation(_)
@@ -158,7 +158,7 @@ impl Features {
     pub fn on_receive(&self, node: u64, message: &Message) -> Verdict {
         let Some(levels) = self.supported_levels.get(&node) else { return Ok(()) };
         let supported_level = levels.current;
-        let required_level = level_of(message);
+        let required_level = required_level_of(message);
         if required_level <= supported_level || levels.is_rolled_back() {
             return Ok(());
         }

@@ -24,9 +24,9 @@ use crate::cluster::app::names::FIRST_TOPIC;
 
 /// Something that a member of the group reports.
 #[derive(Clone, Debug)]
-pub enum Delivery {
+pub enum GroupReport {
     /// The run has a group, so its backlog must be checked.
-    Expected {
+    Configured {
         /// Whether the group skips the records from before its creation, like Kafka's `auto.offset.reset=latest`.
         begins_at_end: bool,
     },
@@ -40,7 +40,7 @@ pub enum Delivery {
         at: LogIndex,
     },
     /// The member has processed records with these values, or may have.
-    Values(Vec<Bytes>),
+    ProcessedValues(Vec<Bytes>),
     /// The member has processed records.
     Processed {
         /// Partition of the records.
@@ -95,17 +95,17 @@ impl Groups {
     }
 
     /// Checks a report of a member.
-    pub fn on_delivery(&mut self, delivery: Delivery, records: &Records) -> Verdict {
+    pub fn on_delivery(&mut self, delivery: GroupReport, records: &Records) -> Verdict {
         match delivery {
-            Delivery::Processed { partition, offsets, guarantee } => {
+            GroupReport::Processed { partition, offsets, guarantee } => {
                 return self.check_processed(partition, offsets, guarantee, records);
             }
-            Delivery::Finished { member, position, at } => {
+            GroupReport::Finished { member, position, at } => {
                 let partition_number = position.partition().number;
                 self.finished_positions.entry((member, partition_number)).or_default().insert(at, position);
             }
-            Delivery::Values(values) => self.processed_values.extend(values),
-            Delivery::Expected { begins_at_end } => {
+            GroupReport::ProcessedValues(values) => self.processed_values.extend(values),
+            GroupReport::Configured { begins_at_end } => {
                 self.has_group = true;
                 self.begins_at_end = begins_at_end;
             }
@@ -332,7 +332,7 @@ mod tests {
         let mut passes = |start, end, guarantee| {
             let offsets = Offset::new(start)..Offset::new(end);
             groups
-                .on_delivery(Delivery::Processed { partition, offsets, guarantee }, &Records::default())
+                .on_delivery(GroupReport::Processed { partition, offsets, guarantee }, &Records::default())
                 .is_ok()
         };
         assert!(

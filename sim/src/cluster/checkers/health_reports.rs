@@ -33,7 +33,7 @@ impl Checkers {
     /// Describes why the last report does not show that the running nodes have recovered, or returns `None` if it does.
     ///
     /// Only a call that began at or after `since` counts.
-    pub fn health_complaint(&self, since: Duration, running_nodes: &BTreeSet<u64>) -> Option<String> {
+    pub fn describe_health_problem(&self, since: Duration, running_nodes: &BTreeSet<u64>) -> Option<String> {
         let report = match &self.health.last_call {
             Some(HealthCall { called_at, report }) if *called_at >= since => report,
             Some(_) | None => return Some("`health` has not answered".to_owned()),

@@ -2,7 +2,7 @@
 //!
 //! The faults end in two stages. At `Shape::faults_until`, a quorum is healed and the *quorum phase* begins. At
 //! `Shape::quorum_until`, that phase ends and the other nodes are healed, too. After each stage, the cluster has
-//! `Shape::service_bound` to recover. Every later call of the application's clients must succeed.
+//! `Shape::recovery_bound_ms` to recover. Every later call of the application's clients must succeed.
 
 use rivven_cluster::ClientError;
 
@@ -25,7 +25,7 @@ impl Liveness {
         };
         let healed_phrase =
             if *called_ns < shape.quorum_until * MILLISECOND { "a quorum was" } else { "all nodes were" };
-        let bound_ms = shape.service_bound();
+        let bound_ms = shape.recovery_bound_ms();
         broken(
             Rule::Liveness,
             format!("{bound_ms} ms after {healed_phrase} healed, {ticket:?} ended as {outcome:?}"),
@@ -37,7 +37,7 @@ impl Liveness {
     pub(crate) fn serving_since_ms(shape: &Shape, history: &History, from_ms: u64) -> Option<u64> {
         let recent_calls = || {
             // A call that began one timeout before `from_ms` can still fail after it.
-            let earliest_call_ns = from_ms.saturating_sub(shape.timeout_after_faults()) * MILLISECOND;
+            let earliest_call_ns = from_ms.saturating_sub(shape.timeout_after_faults_ms()) * MILLISECOND;
             history
                 .operations()
                 .iter()
@@ -63,7 +63,7 @@ impl Liveness {
 ///
 /// A call of the quorum phase must also return in that phase, since healing the last nodes may disturb the calls in flight.
 pub(super) fn required_calls<'a>(shape: &Shape, history: &'a History) -> impl Iterator<Item = &'a Operation> {
-    let recovered_at_ns = |healed_at_ms: u64| (healed_at_ms + shape.service_bound()) * MILLISECOND;
+    let recovered_at_ns = |healed_at_ms: u64| (healed_at_ms + shape.recovery_bound_ms()) * MILLISECOND;
     let quorum_phase = recovered_at_ns(shape.faults_until)..shape.quorum_until * MILLISECOND;
     // With `Trial::Lasting`, `Rule::Availability` checks the calls of the quorum phase instead.
     let checks_quorum_phase = shape.trial != Some(Trial::Lasting);

@@ -94,11 +94,11 @@ pub use self::coordination::{Coordination, Observation};
 pub use self::durable_promise::DurablePromise;
 pub use self::election_safety::ElectionSafety;
 pub use self::exemptions::{Exemption, Justification};
-pub use self::features::{Features, level_of};
+pub use self::features::{Features, required_level_of};
 pub use self::fencing_tokens::FencingTokens;
 pub use self::formation::Formation;
 pub use self::gossip::Gossip;
-pub use self::groups::{Delivery, Processed};
+pub use self::groups::{GroupReport, Processed};
 pub use self::leader_append_only::LeaderAppendOnly;
 pub use self::leases::Leases;
 pub use self::liveness::Liveness;
@@ -114,7 +114,7 @@ pub use self::state_machine_safety::{Describe, StateMachineSafety};
 pub use self::stored::Stored;
 pub use self::survivor::Survivor;
 pub use self::tally::{Count, Tally};
-pub use self::transactions::{Applied, Transactions};
+pub use self::transactions::{CommandContext, Transactions};
 pub use self::watches::{WatchResponse, Watches};
 pub use crate::cluster::checkers::linearizability::linearizable;
 pub use crate::kit::linearizability::{Undecided, linearizable_calls};
@@ -217,7 +217,7 @@ pub struct Checkers {
     /// Bytes of application state that nodes have fetched so far to replace a missing state.
     pub(crate) fetched_bytes: u64,
     /// The time in which the cluster must recover from the faults. It has nothing to do with a forced recovery.
-    pub(crate) recovery: Recovery,
+    pub(crate) recovery_period: Recovery,
     /// Knows when a clock has jumped or drifted.
     uneven_clocks: UnevenClocks,
     /// Knows when calls must succeed.

@@ -23,17 +23,17 @@ use super::{Rule, Verdict, broken};
 #[derive(Clone, Debug)]
 pub struct Tenure {
     /// Key prefix of the queue.
-    pub queue: Bytes,
+    pub queue_prefix: Bytes,
     /// The condition under which it could proceed: as an exclusive lock, a shared lock, a semaphore, and so on.
-    pub turn: GrantRule,
+    pub grant_rule: GrantRule,
     /// Fencing token: the index at which its key was created.
     pub token: LogIndex,
     /// Last index of the log when it proceeded. The state that let it proceed has this index or a lower one.
-    pub since: LogIndex,
+    pub proceeded_by_index: LogIndex,
     /// Time when it learned that it may proceed, in nanoseconds.
-    pub from: u64,
+    pub began_ns: u64,
     /// Time when it no longer relied on its entry, in nanoseconds.
-    pub until: u64,
+    pub ended_ns: u64,
 }
 
 /// Remembers the participants that have proceeded, and those that have left their queues.
@@ -88,7 +88,7 @@ fn admits(grant_rule: GrantRule, other_count: usize, exclusive_count: usize) -> 
 
 /// Checks a holder against the entries that its queue had in the log when it proceeded.
 fn check_log_order(tenure: &Tenure, entries: &SortedMap<LogIndex, QueueEntry<'_>>) -> Verdict {
-    let all_entries = || entries.iter().filter(|(_, entry)| entry.key.starts_with(&tenure.queue));
+    let all_entries = || entries.iter().filter(|(_, entry)| entry.key.starts_with(&tenure.queue_prefix));
     let entries_at = |index: LogIndex| {
         all_entries().filter(move |(token, entry)| {
             **token <= index && entry.deletion_index.is_none_or(|deletion_index| index < deletion_index)
@@ -97,24 +97,24 @@ fn check_log_order(tenure: &Tenure, entries: &SortedMap<LogIndex, QueueEntry<'_>
     // The holder has proceeded before its own entry was deleted, which bounds the index of the state that let it proceed.
     let own_entry = entries.get(&tenure.token);
     let grant_index_max = match own_entry.and_then(|entry| entry.deletion_index) {
-        Some(deletion_index) => LogIndex::new(deletion_index.value() - 1).min(tenure.since),
-        None => tenure.since,
+        Some(deletion_index) => LogIndex::new(deletion_index.value() - 1).min(tenure.proceeded_by_index),
+        None => tenure.proceeded_by_index,
     };
     let entries_ahead = || entries_at(grant_index_max).filter(|(token, _)| **token < tenure.token);
     let exclusive_count =
         entries_ahead().filter(|(_, entry)| !entry.key.ends_with(SHARED_KEY_SUFFIX)).count();
-    if own_entry.is_none() || !admits(tenure.turn, entries_ahead().count(), exclusive_count) {
+    if own_entry.is_none() || !admits(tenure.grant_rule, entries_ahead().count(), exclusive_count) {
         let tokens_ahead: Vec<&LogIndex> = entries_ahead().map(|(token, _)| token).collect();
         return broken(
             Rule::MutualExclusion,
             format!("by the log, {tenure:?} began behind the entries {tokens_ahead:?}"),
         );
     }
-    if let GrantRule::Participants(required_count) = tenure.turn {
+    if let GrantRule::Participants(required_count) = tenure.grant_rule {
         // A barrier can only become full when a participant arrives, and a token is the index of that arrival.
         let mut arrival_indexes = all_entries()
             .map(|(token, _)| *token)
-            .filter(|token| (tenure.token..=tenure.since).contains(token));
+            .filter(|token| (tenure.token..=tenure.proceeded_by_index).contains(token));
         let was_full = arrival_indexes.any(|index| entries_at(index).count() >= required_count);
         if !was_full {
             return broken(Rule::MutualExclusion, format!("{tenure:?} passed a barrier that was never full"));
@@ -165,10 +165,10 @@ impl MutualExclusion {
                 format!("the place {key:?} is in its queue at index {token}, after its client had left");
             return broken(Rule::MutualExclusion, description);
         }
-        for tenure in self.tenures.iter().filter(|tenure| tenure.since <= last_read_index) {
+        for tenure in self.tenures.iter().filter(|tenure| tenure.proceeded_by_index <= last_read_index) {
             check_log_order(tenure, &entries)?;
             if let Err(overlap_violation) = self.check_real_time(tenure)
-                && !try_excuse(Duration::from_nanos(tenure.from))
+                && !try_excuse(Duration::from_nanos(tenure.began_ns))
             {
                 return Err(overlap_violation);
             }
@@ -184,14 +184,15 @@ impl MutualExclusion {
     /// Checks a holder against the holders that still relied on their entries when it proceeded.
     fn check_real_time(&self, tenure: &Tenure) -> Verdict {
         let overlaps = |other: &&Tenure| {
-            other.queue == tenure.queue
+            other.queue_prefix == tenure.queue_prefix
                 && other.token != tenure.token
-                && (other.from..other.until).contains(&tenure.from)
+                && (other.began_ns..other.ended_ns).contains(&tenure.began_ns)
         };
         let overlapping: Vec<&Tenure> = self.tenures.iter().filter(overlaps).collect();
-        let exclusive_count = overlapping.iter().filter(|other| other.turn != GrantRule::Shared).count();
-        let is_empty_tenure = tenure.from == tenure.until;
-        if is_empty_tenure || admits(tenure.turn, overlapping.len(), exclusive_count) {
+        let exclusive_count =
+            overlapping.iter().filter(|other| other.grant_rule != GrantRule::Shared).count();
+        let is_empty_tenure = tenure.began_ns == tenure.ended_ns;
+        if is_empty_tenure || admits(tenure.grant_rule, overlapping.len(), exclusive_count) {
             return Ok(());
         }
         broken(
@@ -235,12 +236,12 @@ mod tests {
         let mut checker = MutualExclusion::default();
         for (grant_rule, token, since, from) in [(grant_rule, 6, since, from), (first, 4, 5, 10)] {
             checker.record_tenure(Tenure {
-                queue: "rivven/q/".into(),
-                turn: grant_rule,
+                queue_prefix: "rivven/q/".into(),
+                grant_rule,
                 token: index(token),
-                since: index(since),
-                from,
-                until: from + 10,
+                proceeded_by_index: index(since),
+                began_ns: from,
+                ended_ns: from + 10,
             });
         }
         let mode = if first == GrantRule::Shared { "shared" } else { "alone" };

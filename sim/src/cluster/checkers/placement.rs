@@ -10,7 +10,7 @@ use rivven_cluster::partition::metadata::{Metadata, NodeState};
 /// `has_space` says whether a partition fits on a node.
 ///
 /// Only partitions whose replicas are all in sync count, because no other reassignment can complete.
-pub(crate) fn misplacement(
+pub(crate) fn describe_misplaced_partition(
     metadata: &Metadata,
     has_space: &dyn Fn(PartitionId, NodeId) -> bool,
 ) -> Option<String> {

@@ -53,7 +53,7 @@ impl ReadLeases {
     }
 
     /// Checks whether the leader of a term has begun a leadership transfer.
-    pub fn has_transferred(&self, term: Term) -> bool {
+    pub fn has_begun_transfer(&self, term: Term) -> bool {
         self.transferred_terms.contains(&term)
     }
 

@@ -1,6 +1,6 @@
 //! (Ours) The one deadline by which a cluster must have recovered.
 //!
-//! A cluster has [`Shape::service_bound`] from the end of its faults. Some disturbances outlast the plan, such as a faulty
+//! A cluster has [`Shape::recovery_bound_ms`] from the end of its faults. Some disturbances outlast the plan, such as a faulty
 //! leader that halts late. Each one is an [exemption](super::Exemption), and starts that time again. The checkers use
 //! this deadline, and the world moves its phases with it, so no workload gives up before a checker expects the cluster
 //! to serve.
@@ -11,17 +11,17 @@ use crate::cluster::scenario::shape::Shape;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Recovery {
     /// End of the last disturbance.
-    pub(crate) since: u64,
+    pub(crate) since_ms: u64,
     bound_ms: u64,
 }
 
 impl Recovery {
     pub(super) fn of(shape: &Shape) -> Recovery {
-        Recovery { since: shape.faults_until, bound_ms: shape.service_bound() }
+        Recovery { since_ms: shape.faults_until, bound_ms: shape.recovery_bound_ms() }
     }
 
     /// Returns the time from which the cluster must serve, or by which it must have settled.
     pub(crate) fn deadline(self) -> u64 {
-        self.since + self.bound_ms
+        self.since_ms + self.bound_ms
     }
 }

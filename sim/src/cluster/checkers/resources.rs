@@ -32,15 +32,15 @@ const PREALLOCATED_SEGMENTS_MARGIN: u64 = 5;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogUsage {
     /// Size of the directory.
-    pub(crate) used: u64,
+    pub(crate) directory_bytes: u64,
     /// Size of the records in all partitions.
-    pub(crate) records: u64,
+    pub(crate) record_bytes: u64,
     /// Size of the state in a snapshot.
-    pub(crate) state: u64,
+    pub(crate) state_bytes: u64,
     /// Size of the entries after which a snapshot is due.
     pub(crate) snapshot_bytes: u64,
     /// Size of a segment.
-    pub(crate) segment: u64,
+    pub(crate) segment_bytes: u64,
     /// The most segments that the log has used between two snapshots.
     pub(crate) segments_per_snapshot: u64,
 }
@@ -90,11 +90,11 @@ pub(super) fn check_journal(node: u64, excess_bytes: u64, sent_bytes: u64) -> Ve
 /// Checks a data directory against the bounds in the library's `storage/segments/reclamation.rs`.
 pub(super) fn check_directory(node: u64, usage: LogUsage) -> Verdict {
     let LogUsage {
-        used: directory_bytes,
-        records: record_bytes,
-        state: state_bytes,
+        directory_bytes,
+        record_bytes,
+        state_bytes,
         snapshot_bytes,
-        segment: segment_bytes,
+        segment_bytes,
         segments_per_snapshot,
     } = usage;
     // The Raft log grows until a snapshot is due, or to twice the state if that is larger.
@@ -139,16 +139,16 @@ mod tests {
         assert!(check_effort(1, EFFORT_MAX + 1).is_err());
         assert!(check_journal(1, 17 << 20, 1 << 20).is_ok() && check_journal(1, 17 << 20, 0).is_err());
         let usage = LogUsage {
-            used: 2102,
-            records: 100,
-            state: 1,
+            directory_bytes: 2102,
+            record_bytes: 100,
+            state_bytes: 1,
             snapshot_bytes: 50,
-            segment: 100,
+            segment_bytes: 100,
             segments_per_snapshot: 4,
         };
         assert!(
             check_directory(1, usage).is_ok()
-                && check_directory(1, LogUsage { used: 2103, ..usage }).is_err()
+                && check_directory(1, LogUsage { directory_bytes: 2103, ..usage }).is_err()
         );
         let mut large = entry(2, 2, "");
         large.content = Content::Command(Bytes::from(vec![0; BATCH_BYTES_MAX + 1]));

@@ -17,7 +17,7 @@ use super::transactions::{is_malformed_answer, is_refused_for_feature_level};
 use super::{Rule, Verdict, broken};
 use crate::cluster::app::history::Operation;
 use crate::cluster::app::{Application, Call, Executed, Ticket};
-use crate::kit::report::brief;
+use crate::kit::report::truncated_debug;
 
 /// Remembers the commands that were applied.
 #[derive(Default)]
@@ -270,7 +270,7 @@ fn describe_difference(
     };
     let describe_command = |applied: &Executed| {
         let command = without_ticket(applied);
-        app.command_text(&command).unwrap_or_else(|| brief(&command))
+        app.command_text(&command).unwrap_or_else(|| truncated_debug(&command))
     };
     if first_applied.command != current.command {
         return format!(
@@ -289,7 +289,7 @@ fn describe_difference(
     }
     let describe_answer = |applied: &Executed| {
         let text = app.answer_text(&without_ticket(applied), &applied.answer);
-        text.unwrap_or_else(|| brief(&applied.answer))
+        text.unwrap_or_else(|| truncated_debug(&applied.answer))
     };
     format!(
         "node {node} got another answer at index {index} than a node before it: to {}, {}, not {}",

@@ -89,7 +89,7 @@ impl Stored {
     }
 
     /// Records that a fault has silently corrupted the disk of `node`.
-    pub fn on_damage(&mut self, node: u64) {
+    pub fn on_bit_rot(&mut self, node: u64) {
         self.disks.entry(node).or_default().damage_count += 1;
     }
 
@@ -229,7 +229,7 @@ mod tests {
         for (damages, is_explained) in [(1, false), (2, true)] {
             let mut checker = written();
             for _ in 0..damages {
-                checker.on_damage(1);
+                checker.on_bit_rot(1);
             }
             assert_eq!(checker.on_start(1, &much_older, false).is_ok(), is_explained, "{damages}");
         }

@@ -59,7 +59,7 @@ impl Tally {
     }
 
     /// Returns the rules that were checked in too few of `run_count` runs, each with its required number of runs.
-    pub fn idle_rules(&self, run_count: u64, world: WorldKind) -> Vec<(Rule, u64)> {
+    pub fn underchecked_rules(&self, run_count: u64, world: WorldKind) -> Vec<(Rule, u64)> {
         let mut idle_rules = Vec::new();
         for &rule in Rule::ALL {
             let required_runs = run_count * min_runs_per_thousand(rule, world) / 1000;
@@ -120,7 +120,7 @@ mod tests {
         let mut sweep = Tally::default();
         run.count_checks(Rule::Availability, 1000);
         let is_idle =
-            |sweep: &Tally| sweep.idle_rules(25, WorldKind::Pure).contains(&(Rule::Availability, 2));
+            |sweep: &Tally| sweep.underchecked_rules(25, WorldKind::Pure).contains(&(Rule::Availability, 2));
         sweep.add(&run);
         assert!(is_idle(&sweep));
         sweep.add(&run);

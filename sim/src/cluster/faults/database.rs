@@ -178,7 +178,7 @@ impl Plan<'_> {
         let leader_lost_ms = start_ms + 5500;
         self.remove_node_losses();
         self.make_lagging_nodes_fetch(start_ms);
-        self.shape.extend_faults(2500);
+        self.shape.extend_fault_phase(2500);
         self.shape.snapshot_part_bytes = 16 * 1024;
         // Two transfers make node 1 the leader, and no priorities take the leadership away again.
         self.shape.has_priorities = false;

@@ -30,7 +30,7 @@ pub(crate) fn draw_plan_from_tape(mut rng: Stream, shape: &Shape) -> Vec<Window>
     const FAULT_DURATION_MS_MAX: u64 = 600;
 
     let mut plan = Plan::new(WorldKind::Pure, shape.nodes, shape.initial_members(), shape.faults_until);
-    let kinds = plan.kinds(|kind| kind.fits(WorldKind::Pure, shape));
+    let kinds = plan.burst_kinds(|kind| kind.fits(WorldKind::Pure, shape));
     let mut start_ms = MARGIN_MS;
     while rng.tape_left() > 0 && start_ms < shape.faults_until {
         // One byte of the tape is the delay after the start of the previous fault.
@@ -45,7 +45,7 @@ pub(crate) fn draw_plan_from_tape(mut rng: Stream, shape: &Shape) -> Vec<Window>
 ///
 /// Operators remove or demote `removed_count` initial members. Only the remaining ones count towards the quorum, because
 /// other nodes may not have joined yet.
-pub fn budget(shape: &Shape, removed_count: usize) -> usize {
+pub fn tolerated_loss_count(shape: &Shape, removed_count: usize) -> usize {
     minority_size(shape.initial_members(), removed_count)
 }
 
@@ -68,13 +68,13 @@ impl FaultKind {
         // `Store::Batches` is an in-memory model, which only the pure world has. All other stores write disk blocks.
         let has_blocks = world == WorldKind::Turmoil || shape.store != Store::Batches;
         let has_segments = shape.store == Store::Segments;
-        if self.needs_blocks() && !has_blocks {
+        if self.needs_disk_blocks() && !has_blocks {
             return false;
         }
-        if self.needs_segments() && !has_segments {
+        if self.needs_segment_files() && !has_segments {
             return false;
         }
-        self.is_of(world)
+        self.is_supported_in(world)
     }
 }
 
@@ -82,14 +82,15 @@ impl FaultKind {
 mod tests {
     use super::*;
     use crate::cluster::scenario::Scenario;
-    use crate::kit::faults::bursts::{damaged_nodes, voters_taken};
+    use crate::kit::faults::bursts::{damaged_nodes, lost_voter_count_max};
 
     #[test]
     fn fault_plan_is_deterministic_and_preserves_a_quorum() {
         for seed in 0..200 {
             let scenario = Scenario::draw(seed, WorldKind::Pure);
             assert_eq!(scenario, Scenario::draw(seed, WorldKind::Pure));
-            let damaged_count_max = budget(&scenario.shape, voters_taken(&scenario.faults));
+            let damaged_count_max =
+                tolerated_loss_count(&scenario.shape, lost_voter_count_max(&scenario.faults));
             assert!(damaged_nodes(&scenario.faults).len() <= damaged_count_max);
             for window in &scenario.faults {
                 assert!(window.begins < window.ends && window.ends <= scenario.shape.quorum_until);

@@ -126,7 +126,7 @@ impl Plan<'_> {
         self.shape.diverges_silently = true;
         self.shape.set_knob(Knob::ComparedBytes, 200);
         self.shape.snapshot_entries = self.shape.snapshot_entries.max(300);
-        self.shape.extend_faults(SILENT_DIVERGENCE_MS);
+        self.shape.extend_fault_phase(SILENT_DIVERGENCE_MS);
         let end_ms = self.shape.faults_until - 1;
         self.faults.retain(|window| window.fault.kind() == FaultKind::Divergence);
         for window in self.faults.iter_mut() {

@@ -10,9 +10,9 @@ mod trials;
 
 pub use self::database::{add_database, add_space_limits_and_fetches};
 pub(crate) use self::draw::draw_plan_from_tape;
-pub use self::draw::{budget, draw_plan, lost_nodes};
+pub use self::draw::{draw_plan, lost_nodes, tolerated_loss_count};
 pub use self::machine::add_state_machine_faults;
 pub use self::operations::add_operation;
 pub use self::procedures::{add_combined_operations, add_maintenance};
 pub use self::trials::finish_plan;
-pub use crate::kit::faults::bursts::{damaged_nodes, voters_taken};
+pub use crate::kit::faults::bursts::{damaged_nodes, lost_voter_count_max};

@@ -67,8 +67,9 @@ pub fn add_operation(
     faults: &mut Vec<Window>,
 ) {
     // The operations of the table above are consecutive variants of `FaultKind`.
-    let is_possible =
-        |kind: &FaultKind| (FaultKind::Recovery..=FaultKind::WallClock).contains(kind) && kind.is_of(world);
+    let is_possible = |kind: &FaultKind| {
+        (FaultKind::Recovery..=FaultKind::WallClock).contains(kind) && kind.is_supported_in(world)
+    };
     // A loss of data concerns every feature, so these two get twice as many runs.
     let data_losses = [FaultKind::Recovery, FaultKind::Restore];
     let kinds: Vec<FaultKind> =
@@ -153,7 +154,7 @@ impl<'a> Plan<'a> {
         let faults_end_ms = self.shape.faults_until;
         self.faults.retain(|window| {
             let kind = window.fault.kind();
-            let loses_node = kind.damages() || kind.takes_a_voter();
+            let loses_node = kind.destroys_durable_data() || kind.reduces_voter_count();
             let is_lasting = window.begins >= faults_end_ms && !kind.is_procedure();
             !loses_node && !is_lasting
         });

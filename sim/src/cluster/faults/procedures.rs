@@ -28,7 +28,7 @@ use super::operations::{ALL_JOINED_BY_MS, Plan};
 use crate::cluster::scenario::WorldKind;
 use crate::cluster::scenario::conditions::{Program, RecordLimits};
 use crate::cluster::scenario::kind::VARIANT_COUNT;
-use crate::cluster::scenario::shape::{DISABLED, LIBRARY_DEFAULT, NEVER, Shape, Store};
+use crate::cluster::scenario::shape::{DISABLED, LIBRARY_DEFAULT, NEVER_MS, Shape, Store};
 use crate::kit::faults::{Fault, FaultKind, Window};
 use crate::kit::runtime::choice::below;
 
@@ -41,7 +41,7 @@ const SHORT_SILENCE_MS: u64 = 2000;
 /// The same time in the other half of the runs, where it is much longer than a join.
 const LONG_SILENCE_MS: u64 = 6000;
 /// The value of `Shape::upgrade_at` with which no schedule upgrades the nodes, but an operator does.
-const UPGRADE_BY_OPERATOR: u64 = NEVER;
+const UPGRADE_BY_OPERATOR: u64 = NEVER_MS;
 
 /// The kinds of maintenance. A run with several kinds performs them in this order.
 const MAINTENANCE_KINDS: [FaultKind; 10] = [
@@ -71,7 +71,8 @@ pub fn add_maintenance(
     shape: &mut Shape,
     faults: &mut Vec<Window>,
 ) {
-    let kinds: Vec<FaultKind> = MAINTENANCE_KINDS.into_iter().filter(|kind| kind.is_of(world)).collect();
+    let kinds: Vec<FaultKind> =
+        MAINTENANCE_KINDS.into_iter().filter(|kind| kind.is_supported_in(world)).collect();
     // Each kind gets an equal share of the variants.
     let kind_index = variant * to_u64(kinds.len()) / VARIANT_COUNT;
     let kind = kinds[to_usize(kind_index)];
@@ -92,8 +93,11 @@ pub fn add_combined_operations(
     if plan.rng.chance(1, 3) {
         plan.add_mismatched_peer_names();
     }
-    let mut kinds: Vec<FaultKind> =
-        MAINTENANCE_KINDS[..COMBINABLE_KIND_COUNT].iter().copied().filter(|kind| kind.is_of(world)).collect();
+    let mut kinds: Vec<FaultKind> = MAINTENANCE_KINDS[..COMBINABLE_KIND_COUNT]
+        .iter()
+        .copied()
+        .filter(|kind| kind.is_supported_in(world))
+        .collect();
     while kinds.len() > 3 {
         kinds.remove(below(plan.rng, kinds.len()));
     }
@@ -155,7 +159,7 @@ impl Plan<'_> {
         }
         // Only the start of the window matters, because a procedure takes as long as it needs.
         self.add(start_ms, start_ms + 1, fault);
-        self.shape.extend_quorum(PROCEDURE_MS_MAX);
+        self.shape.extend_quorum_phase(PROCEDURE_MS_MAX);
     }
 
     /// Ensures that the records are large enough to fill segments.
@@ -179,7 +183,7 @@ impl Plan<'_> {
         });
         let faults_end_ms = self.shape.faults_until;
         self.add(faults_end_ms / 2, faults_end_ms - 1, Fault::Decay);
-        self.shape.extend_quorum(PROCEDURE_MS_MAX);
+        self.shape.extend_quorum_phase(PROCEDURE_MS_MAX);
     }
 
     /// Lets records fill the disks of some nodes, for long enough that these restart and work without free space.
@@ -189,12 +193,12 @@ impl Plan<'_> {
         self.remove_faults_from(start_ms);
         self.shape.cancel_workload_pause();
         self.shape.upgrade_at = DISABLED;
-        self.shape.extend_faults(4000);
+        self.shape.extend_fault_phase(4000);
         let full_node_count = self.rng.between(1, self.shape.nodes + 1);
         for node in 1..=full_node_count {
             self.add(start_ms, self.shape.faults_until - 1, Fault::DiskFills { node });
         }
-        self.shape.extend_quorum(PROCEDURE_MS_MAX);
+        self.shape.extend_quorum_phase(PROCEDURE_MS_MAX);
     }
 
     fn add_unreadable_state(&mut self) {
@@ -224,7 +228,7 @@ impl Plan<'_> {
         // A node has no results to compare until it has joined, so the fault is extended by the wait for that.
         let is_joining_node = node > shape.initial_members();
         if is_joining_node {
-            shape.extend_faults(ALL_JOINED_BY_MS.saturating_sub(start_ms));
+            shape.extend_fault_phase(ALL_JOINED_BY_MS.saturating_sub(start_ms));
         }
         let end_ms = shape.faults_until - 1;
         self.remove_faults_in(0, end_ms);

@@ -10,7 +10,7 @@ use rivven_cluster::rng::{Seed, Stream};
 
 use super::operations::{FAST_GOSSIP_PERIOD_MS, Plan};
 use super::targeted::add_targeted_faults;
-use super::{budget, damaged_nodes, voters_taken};
+use super::{damaged_nodes, lost_voter_count_max, tolerated_loss_count};
 use crate::cluster::scenario::WorldKind;
 use crate::cluster::scenario::conditions::{Program, Traffic, Trial, WorkloadPause};
 use crate::cluster::scenario::kind::Kind;
@@ -73,11 +73,11 @@ fn plan_lasting_run(rng: &mut Stream, world: WorldKind, shape: &mut Shape, fault
     let mut healthy_nodes: Vec<u64> =
         (1..=plan.shape.nodes).filter(|node| !damaged_node_ids.contains(node)).collect();
     let start_ms = plan.shape.faults_until + LASTING_FAULT_DELAY_MS;
-    plan.shape.extend_faults(FAULT_PHASE_EXTENSION_MS);
+    plan.shape.extend_fault_phase(FAULT_PHASE_EXTENSION_MS);
     // The quorum gets time to recover before it is checked.
-    let recovery_ms = plan.shape.service_bound();
+    let recovery_ms = plan.shape.recovery_bound_ms();
     let check_ms = *pick(plan.rng, &CHECK_DURATIONS_MS);
-    plan.shape.extend_quorum(recovery_ms + check_ms);
+    plan.shape.extend_quorum_phase(recovery_ms + check_ms);
     // In five of six runs, the clients' pauses are four times as long meanwhile.
     plan.shape.pace = *pick(plan.rng, &[1, 4, 4, 4, 4, 4]);
     let has_three_or_five_voters = matches!(plan.shape.nodes, 3 | 5) && plan.shape.newcomers == 0;
@@ -137,7 +137,7 @@ fn plan_graceful_run(rng: &mut Stream, shape: &mut Shape, faults: &mut Vec<Windo
 fn add_idle_period(rng: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>) {
     let mut plan = Plan::new(rng, shape, faults).numbered_from(FIRST_FAULT_ID);
     let idle_start_ms = plan.shape.faults_until;
-    plan.shape.extend_faults(IDLE_MS + 1000);
+    plan.shape.extend_fault_phase(IDLE_MS + 1000);
     plan.shape.rest =
         Some(WorkloadPause { traffic: Traffic::Log, from: idle_start_ms, until: plan.shape.faults_until });
     plan.shape.has_long_session = true;
@@ -153,7 +153,7 @@ fn add_idle_period(rng: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>
 impl Plan<'_> {
     /// Returns the number of further nodes that can fail without the loss of the quorum.
     fn spare_node_count(&self) -> usize {
-        let lost_count_max = budget(self.shape, voters_taken(self.faults.iter()));
+        let lost_count_max = tolerated_loss_count(self.shape, lost_voter_count_max(self.faults.iter()));
         lost_count_max.saturating_sub(damaged_nodes(self.faults.iter()).len())
     }
 
@@ -239,9 +239,9 @@ impl Plan<'_> {
             Ailment::ALL.into_iter().filter(|failure| *failure != Ailment::SlowDisks).collect();
         let failure = *pick(self.rng, &single_node_failures);
         // Nodes take long to be sure of a diagnosis, so the check is extended to `LONG_CHECK_MS`.
-        let check_start_ms = self.shape.faults_until + self.shape.service_bound();
+        let check_start_ms = self.shape.faults_until + self.shape.recovery_bound_ms();
         let check_end_ms = check_start_ms + LONG_CHECK_MS;
-        self.shape.extend_quorum(check_end_ms - self.shape.quorum_until);
+        self.shape.extend_quorum_phase(check_end_ms - self.shape.quorum_until);
         self.shape.cancel_upgrade();
         if failure == Ailment::ClosedGossipPort {
             self.shape.gossip_period = FAST_GOSSIP_PERIOD_MS;
@@ -260,7 +260,7 @@ impl Plan<'_> {
         let start_ms = self.shape.faults_until + LASTING_FAULT_DELAY_MS;
         // This is 40 average election timeouts.
         let duration_ms = 20 * (self.shape.election_max + self.shape.election_min);
-        self.shape.extend_faults(LASTING_FAULT_DELAY_MS + duration_ms);
+        self.shape.extend_fault_phase(LASTING_FAULT_DELAY_MS + duration_ms);
         self.add(start_ms, start_ms + duration_ms - 1, Fault::Ailment { node, what: Ailment::SlowDisks });
     }
 }

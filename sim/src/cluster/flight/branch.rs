@@ -17,7 +17,7 @@ use rivven_cluster::raft::SoftState;
 use rivven_cluster::time::Instant;
 
 use super::ReplayTrace;
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 use crate::kit::trace::Trace;
 
 /// Time that the disk of a branch takes for any operation.
@@ -28,28 +28,30 @@ const RECORDING_TAIL_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// How a branch differs from its flight recording.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Turn {
+pub struct BranchOptions {
     /// Number of the input to omit, counted from 1.
-    pub input: usize,
+    pub omitted_input_number: usize,
     /// Time for which the node continues after the end of the recording, without other nodes.
-    pub then: Duration,
+    pub extra_time: Duration,
 }
 
 /// Result of a branch.
 #[derive(Debug)]
-pub struct Branched {
+pub struct BranchOutcome {
     /// The input that was omitted.
-    pub lost: Input,
+    pub omitted_input: Input,
     /// Time of the omitted input, since the start of the recording.
     pub at: Duration,
     /// The first different output, if there is one.
     pub divergence: Option<Divergence>,
     /// Number of reads that returned no records, because a branch has no partition logs.
-    pub unread: usize,
+    pub empty_read_count: usize,
     /// Message of a panic or a broken invariant.
-    pub broken: Option<String>,
-    /// Role, term and leader at the end of the branch, and at the end of the recording.
-    pub soft_states: [Option<SoftState>; 2],
+    pub violation: Option<String>,
+    /// Role, term and leader at the end of the branch.
+    pub final_soft_state: Option<SoftState>,
+    /// Role, term and leader at the end of the recording.
+    pub recorded_soft_state: Option<SoftState>,
 }
 
 /// The first difference between the branch and the recording.
@@ -58,9 +60,9 @@ pub struct Divergence {
     /// Time since the start of the recording.
     pub at: Duration,
     /// Output in the branch.
-    pub now: Option<Output>,
+    pub replayed_output: Option<Output>,
     /// Output in the recording.
-    pub then: Option<Output>,
+    pub recorded_output: Option<Output>,
 }
 
 /// Reason why a flight cannot be branched.
@@ -79,11 +81,15 @@ pub enum BranchError {
 /// # Errors
 ///
 /// [`BranchError`] if there is no such input, or the flight does not replay up to there.
-pub fn branch(flight: &Flight, alteration: Turn, trace: &mut Trace) -> Result<Branched, BranchError> {
-    let omitted = find_input(flight, alteration.input)?;
+pub fn branch(
+    flight: &Flight,
+    options: BranchOptions,
+    trace: &mut Trace,
+) -> Result<BranchOutcome, BranchError> {
+    let omitted = find_input(flight, options.omitted_input_number)?;
     let mut tracer = ReplayTrace::new(flight, trace);
     let (recording_start, recording_end) = flight.times();
-    let mut player = caught(|| flight.player()).map_err(BranchError::Differs)?;
+    let mut player = catch_panic(|| flight.player()).map_err(BranchError::Differs)?;
     tracer.record_state(player.node());
     let mut disk = BranchDisk::default();
     let mut first_difference = None;
@@ -93,7 +99,7 @@ pub fn branch(flight: &Flight, alteration: Turn, trace: &mut Trace) -> Result<Br
         }
         tracer.record_step(step);
         // The outer error is a panic, and the inner one an output that differs from the recording.
-        match caught(|| player.step(step)) {
+        match catch_panic(|| player.step(step)) {
             Ok(Ok(replayed_output)) => {
                 record_matching_step(flight, step_index, &mut tracer, &mut disk, replayed_output.as_ref())
             }
@@ -111,13 +117,14 @@ pub fn branch(flight: &Flight, alteration: Turn, trace: &mut Trace) -> Result<Br
     }
     let final_soft_state = player.node().standing();
     let recorded_soft_state = replay_unchanged(flight, flight.steps.len()).soft_state;
-    let mut outcome = Branched {
-        lost: omitted.input.clone(),
+    let mut outcome = BranchOutcome {
+        omitted_input: omitted.input.clone(),
         at: omitted.at.saturating_since(recording_start),
         divergence: None,
-        unread: 0,
-        broken: None,
-        soft_states: [final_soft_state, recorded_soft_state],
+        empty_read_count: 0,
+        violation: None,
+        final_soft_state,
+        recorded_soft_state,
     };
     let Some((step_index, difference)) = first_difference else { return Ok(outcome) };
     let diverged_at = tracer.now;
@@ -126,22 +133,22 @@ pub fn branch(flight: &Flight, alteration: Turn, trace: &mut Trace) -> Result<Br
     let recorded_output = replay_unchanged(flight, step_index + 1).last_output;
     outcome.divergence = Some(Divergence {
         at: diverged_at.saturating_since(recording_start),
-        now: replayed_output.clone(),
-        then: recorded_output,
+        replayed_output: replayed_output.clone(),
+        recorded_output,
     });
     let external_inputs = flight.steps[step_index..].iter().filter_map(external_input).collect();
     let mut world = BranchWorld { node: player.into_node(), tracer, disk, external_inputs, now: diverged_at };
     let replay_end = recording_end.min(diverged_at + RECORDING_TAIL_MAX);
-    let result = caught(|| {
+    let result = catch_panic(|| {
         if let Some(output) = replayed_output {
             world.handle_output(&output);
         }
-        world.run(replay_end + alteration.then)
+        world.run(replay_end + options.extra_time)
     });
     // The outer error is a panic, and the inner one a violated invariant.
-    outcome.broken = result.flatten().err();
-    outcome.soft_states = [world.node.standing(), recorded_soft_state];
-    outcome.unread = world.disk.unread;
+    outcome.violation = result.flatten().err();
+    outcome.final_soft_state = world.node.standing();
+    outcome.empty_read_count = world.disk.empty_read_count;
     Ok(outcome)
 }
 
@@ -235,7 +242,7 @@ fn replay_unchanged(flight: &Flight, step_count: usize) -> UnchangedReplay {
     let mut last_output = None;
     for step in &flight.steps[..step_count] {
         // Stop at a panic, with which a recording can end, or at a different output.
-        let Ok(Ok(replayed_output)) = caught(|| player.step(step)) else { break };
+        let Ok(Ok(replayed_output)) = catch_panic(|| player.step(step)) else { break };
         last_output = replayed_output;
     }
     UnchangedReplay { last_output, soft_state: player.node().standing() }
@@ -246,7 +253,7 @@ fn replay_unchanged(flight: &Flight, step_count: usize) -> UnchangedReplay {
 struct BranchDisk {
     pending_results: VecDeque<ScheduledInput>,
     /// Number of reads that have returned no records.
-    unread: usize,
+    empty_read_count: usize,
 }
 
 impl BranchDisk {
@@ -287,7 +294,7 @@ impl BranchDisk {
     fn take_due_result(&mut self, now: Instant) -> Option<Input> {
         let input = self.pending_results.pop_front_if(|pending| pending.at <= now)?.input;
         if matches!(input, Input::Read { .. }) {
-            self.unread += 1;
+            self.empty_read_count += 1;
         }
         Some(input)
     }
@@ -349,7 +356,7 @@ impl BranchWorld<'_> {
         while let Some(output) = self.node.poll() {
             self.handle_output(&output);
         }
-        caught(|| self.node.assert_invariants())?;
+        catch_panic(|| self.node.assert_invariants())?;
         self.tracer.record_state(&self.node);
         Ok(())
     }

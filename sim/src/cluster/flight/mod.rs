@@ -17,7 +17,7 @@ use rivven_cluster::node::{Input, Node, Output, Peer};
 use rivven_cluster::time::Instant;
 
 use crate::kit::report::NodeView;
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 use crate::kit::trace::{Record, Trace};
 
 /// How a replay ended.
@@ -28,9 +28,9 @@ pub enum Ending {
     /// The node panicked with this message on the last step, as in the recording.
     PanickedAgain(String),
     /// All outputs are the same, up to a panic of the state machine. A flight does not contain the state machine.
-    PanickedOutside,
+    PanickedInStateMachine,
     /// The recorded node panicked, and the replay did not.
-    PanicsNoMore,
+    PanicNotReproduced,
     /// The output of the step with this index is different.
     Differs(usize, Difference),
     /// The node panicked or violated an invariant at the step with this index. The string is the panic message.
@@ -39,24 +39,24 @@ pub enum Ending {
 
 /// Result of a replay.
 #[derive(Debug)]
-pub struct Played {
+pub struct ReplayOutcome {
     /// How the replay ended.
     pub ending: Ending,
     /// Number of steps that were replayed.
     pub steps: usize,
     /// Number of outputs that were the same.
-    pub outputs: usize,
+    pub matching_output_count: usize,
     /// Number of calls to the state machine for which the recording has no answer.
-    pub missing_results: u64,
+    pub missing_result_count: u64,
 }
 
-impl Played {
+impl ReplayOutcome {
     /// Returns `true` if the replay has reproduced the recording.
     #[must_use]
-    pub fn is_same(&self) -> bool {
+    pub fn matches_recording(&self) -> bool {
         let has_same_outputs =
-            matches!(self.ending, Ending::Same | Ending::PanickedAgain(_) | Ending::PanickedOutside);
-        has_same_outputs && self.missing_results == 0
+            matches!(self.ending, Ending::Same | Ending::PanickedAgain(_) | Ending::PanickedInStateMachine);
+        has_same_outputs && self.missing_result_count == 0
     }
 }
 
@@ -68,10 +68,11 @@ pub fn decode_flight(bytes: &[u8]) -> Result<Flight, FlightError> {
 
 /// Replays a flight from its beginning to its end.
 #[must_use]
-pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
+pub fn replay(flight: &Flight, trace: &mut Trace) -> ReplayOutcome {
     let mut tracer = ReplayTrace::new(flight, trace);
-    let mut outcome = Played { ending: Ending::Same, steps: 0, outputs: 0, missing_results: 0 };
-    let mut player = match caught(|| flight.player()) {
+    let mut outcome =
+        ReplayOutcome { ending: Ending::Same, steps: 0, matching_output_count: 0, missing_result_count: 0 };
+    let mut player = match catch_panic(|| flight.player()) {
         Ok(player) => player,
         Err(message) => {
             // The initial state of the node (its image) is unusable. That counts against the first step.
@@ -83,10 +84,10 @@ pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
     for (step_index, step) in flight.steps.iter().enumerate() {
         tracer.record_step(step);
         // The outer error is a panic, and the inner one an output that differs from the recording.
-        match caught(|| player.step(step)) {
+        match catch_panic(|| player.step(step)) {
             Ok(Ok(None)) => {}
             Ok(Ok(Some(output))) => {
-                outcome.outputs += 1;
+                outcome.matching_output_count += 1;
                 tracer.record_output(&output);
             }
             Ok(Err(difference)) => {
@@ -97,14 +98,14 @@ pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
         }
         // `Settled` marks the point at which the driver has drained all outputs.
         if *step == Step::Settled {
-            if let Err(message) = caught(|| player.node().assert_invariants()) {
+            if let Err(message) = catch_panic(|| player.node().assert_invariants()) {
                 outcome.ending = Ending::Broken(step_index, message);
                 return outcome;
             }
             tracer.record_state(player.node());
         }
         outcome.steps += 1;
-        outcome.missing_results = player.node().state_machine().missed();
+        outcome.missing_result_count = player.node().state_machine().missed();
     }
     // `reason` says why the recording was saved.
     if let Reason::Panicked(_) = flight.reason {
@@ -114,7 +115,7 @@ pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
 }
 
 /// Completes the outcome of a replay that has panicked. The panic is expected if the recording ends with one.
-fn outcome_of_panic(flight: &Flight, mut outcome: Played, message: String) -> Played {
+fn outcome_of_panic(flight: &Flight, mut outcome: ReplayOutcome, message: String) -> ReplayOutcome {
     let failed_step_index = outcome.steps;
     let later_steps = flight.steps.get(failed_step_index + 1..).unwrap_or_default();
     // `Step::Said` is a recorded result of the state machine, which belongs to the step before it.
@@ -131,15 +132,20 @@ fn outcome_of_panic(flight: &Flight, mut outcome: Played, message: String) -> Pl
 /// Completes the outcome of a replay whose recorded node panicked after the last step.
 ///
 /// The panic was either in the next output or in the state machine.
-fn outcome_of_recorded_panic(flight: &Flight, mut outcome: Played, mut player: Player<StandIn>) -> Played {
+fn outcome_of_recorded_panic(
+    flight: &Flight,
+    mut outcome: ReplayOutcome,
+    mut player: Player<StandIn>,
+) -> ReplayOutcome {
     let drain_outputs = || while player.poll().is_some() {};
-    if let Err(message) = caught(drain_outputs) {
+    if let Err(message) = catch_panic(drain_outputs) {
         return outcome_of_panic(flight, outcome, message);
     }
     // A call without a recorded result is one in which the state machine panicked, so it is not a difference.
     let has_unanswered_call = player.node().state_machine().missed() > 0;
-    outcome.ending = if has_unanswered_call { Ending::PanickedOutside } else { Ending::PanicsNoMore };
-    outcome.missing_results = 0;
+    outcome.ending =
+        if has_unanswered_call { Ending::PanickedInStateMachine } else { Ending::PanicNotReproduced };
+    outcome.missing_result_count = 0;
     outcome
 }
 

@@ -274,7 +274,7 @@ impl Coverage {
     }
 
     /// Forgets the state of a node's last process, because a new one has started.
-    pub fn started(&mut self, node: u64) {
+    pub fn on_start(&mut self, node: u64) {
         self.leaders.remove(&node);
         self.last_indexes.remove(&node);
         self.memberships.remove(&node);

@@ -51,7 +51,7 @@ const EXCLUDED_FAULTS: [FaultKind; 14] = [
 
 /// Returns the scenario of a seed, if it has a rolling upgrade and an earlier release can run it.
 #[must_use]
-pub fn upgrade(seed: u64) -> Option<Scenario> {
+pub fn upgrade_scenario(seed: u64) -> Option<Scenario> {
     let mut scenario = Scenario::draw_without(seed, WorldKind::Pure, &EXCLUDED_FAULTS.into());
     let shape = &mut scenario.shape;
     // The child process runs only the key-value store, and cannot lower the internal limits (knobs) of its library.

@@ -206,7 +206,7 @@ impl Shape {
     }
 
     /// Returns when this traffic resumes, if it pauses at the time `at_ms`. Both are in milliseconds.
-    pub fn idle_until(&self, traffic: Traffic, at_ms: u64) -> Option<u64> {
+    pub fn paused_until(&self, traffic: Traffic, at_ms: u64) -> Option<u64> {
         let pause = self.rest?;
         let is_paused = pause.traffic == traffic && (pause.from..pause.until).contains(&at_ms);
         is_paused.then_some(pause.until)
@@ -221,7 +221,7 @@ impl Shape {
         }
         let start_ms = match self.trial {
             // In a liveness mode, the lapse falls into the period in which every call is checked.
-            Some(Trial::Lasting) => self.faults_until + self.service_bound(),
+            Some(Trial::Lasting) => self.faults_until + self.recovery_bound_ms(),
             Some(Trial::Graceful) => self.faults_until + 1000,
             // Otherwise, it is centered in the fault phase, with a second to spare.
             None => self.faults_until.saturating_sub(5000) / 2,

@@ -112,7 +112,7 @@ const TURMOIL_WEIGHTS: [(Kind, u64); 8] = [
 ];
 
 /// In the pure world, seeds below this one are long runs, so that an example that runs the first seeds does real work.
-pub const FIRST_SHORT_SEED: u64 = 4;
+pub const LONG_SEED_COUNT: u64 = 4;
 
 /// Number of variants of each kind of run. The variant selects among the cases of a kind, such as its operations.
 pub const VARIANT_COUNT: u64 = 1000;
@@ -125,7 +125,7 @@ impl Kind {
     /// Returns the kind of a seed and its variant, a number below [`VARIANT_COUNT`]. All variants are equally frequent.
     #[must_use]
     pub fn of(seed: u64, world: WorldKind) -> (Kind, u64) {
-        if world == WorldKind::Pure && seed < FIRST_SHORT_SEED {
+        if world == WorldKind::Pure && seed < LONG_SEED_COUNT {
             return (Kind::Long, FIRST_VARIANT);
         }
         // Fibonacci hashing spreads each kind evenly over any range of seeds, and over the shards of a sweep. The upper

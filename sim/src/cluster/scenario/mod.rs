@@ -30,7 +30,7 @@ use crate::kit::faults::{Fault, FaultKind, Window};
 pub const SCENARIO_FORMAT: u64 = 1;
 
 /// Longest time in a scenario, in milliseconds: one hour.
-const TIME_MAX_MS: u64 = shape::NEVER;
+const TIME_MAX_MS: u64 = shape::NEVER_MS;
 /// Largest ID of a fault.
 const FAULT_ID_MAX: u64 = 3_600_000;
 
@@ -319,7 +319,7 @@ impl Scenario {
             if !kind.fits(self.world, shape) {
                 return invalid(format!("fault {}: this world or store has no {kind}", window.id));
             }
-            if window.ends > TIME_MAX_MS || window.id > FAULT_ID_MAX || !window.fault.has_sound_sizes() {
+            if window.ends > TIME_MAX_MS || window.id > FAULT_ID_MAX || !window.fault.has_valid_parameters() {
                 return invalid(format!("fault {} has a number that is out of its range", window.id));
             }
             if shape.trial == Some(Trial::Graceful) && !kind.is_graceful() {

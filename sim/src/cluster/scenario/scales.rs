@@ -98,12 +98,12 @@ impl Shape {
 
     /// Uses the Raft timing of production, and gives the cluster the time that it then needs to recover.
     pub(super) fn use_default_timing(&mut self) {
-        let previous_bound_ms = self.service_bound();
+        let previous_bound_ms = self.recovery_bound_ms();
         let timing = Timing::default();
         self.election_min = saturating_u64(timing.election_timeout.start.as_millis());
         self.election_max = saturating_u64(timing.election_timeout.end.as_millis());
         self.heartbeat = saturating_u64(timing.heartbeat_interval.as_millis());
-        self.extend_healed_phase(self.service_bound().saturating_sub(previous_bound_ms));
+        self.extend_healed_phase(self.recovery_bound_ms().saturating_sub(previous_bound_ms));
     }
 
     /// Uses the default settings of production, with the disks and links of a typical deployment.

@@ -84,7 +84,7 @@ pub struct Shape {
     /// Downtime after which a node's replicas move to other nodes; 0 disables this.
     #[serde(default)]
     pub relieve_after: u64,
-    /// Start of the rolling upgrade; 0 if all nodes start with the current version, and [`NEVER`] if an operator
+    /// Start of the rolling upgrade; 0 if all nodes start with the current version, and [`NEVER_MS`] if an operator
     /// upgrades them.
     #[serde(default)]
     pub upgrade_at: u64,
@@ -288,7 +288,7 @@ pub struct Shape {
 pub const SLOW_LOOKUP_MS: u64 = 2500;
 
 /// A time that no run reaches, in milliseconds: one hour. It is the longest time in a scenario.
-pub const NEVER: u64 = 3_600_000;
+pub const NEVER_MS: u64 = 3_600_000;
 
 /// The value of a time or an interval in a [`Shape`] that switches its feature off.
 pub(crate) const DISABLED: u64 = 0;
@@ -446,7 +446,7 @@ impl Shape {
         let serving_ms = rng.between(2000, 5000);
         let catch_up_ms = 15_000;
         self.quorum_until = self.faults_until;
-        self.work_until = self.quorum_until + self.service_bound() + serving_ms;
+        self.work_until = self.quorum_until + self.recovery_bound_ms() + serving_ms;
         self.ends = self.work_until + catch_up_ms;
     }
 
@@ -474,9 +474,9 @@ impl Shape {
 
     /// Makes DNS lookups slow, and extends the phases by the additional time that the cluster needs to recover.
     pub fn slow_down_dns(&mut self) {
-        let previous_bound_ms = self.service_bound();
+        let previous_bound_ms = self.recovery_bound_ms();
         self.slow_names = true;
-        self.extend_healed_phase(self.service_bound() - previous_bound_ms);
+        self.extend_healed_phase(self.recovery_bound_ms() - previous_bound_ms);
     }
 
     /// Makes the shape large in one respect: dozens of members, thousands of partitions, or hundreds of thousands of
@@ -559,7 +559,7 @@ impl Shape {
 
     /// Returns `true` if the nodes are upgraded at fixed times, and not by an operator's procedure.
     pub(crate) fn has_scheduled_upgrade(&self) -> bool {
-        self.has_upgrade() && self.upgrade_at < NEVER
+        self.has_upgrade() && self.upgrade_at < NEVER_MS
     }
 
     /// Returns `true` if one node returns to the earlier version for a while.
@@ -764,7 +764,7 @@ impl Shape {
     }
 
     /// Returns the feature level of a node that starts at time `at_ms`, in milliseconds.
-    pub fn features(&self, node: u64, at_ms: u64) -> u16 {
+    pub fn feature_level_at(&self, node: u64, at_ms: u64) -> u16 {
         let is_in_rollback = (self.downgrade_at..self.downgrade_at + ROLLBACK_DURATION_MS).contains(&at_ms);
         let awaits_upgrade = self.has_upgrade() && at_ms < self.upgraded_at(node);
         let is_rolled_back = self.has_rollback() && node == ROLLED_BACK_NODE && is_in_rollback;
@@ -813,7 +813,7 @@ impl Shape {
             replicas::Settings { retries_within: self.retries_within(), ..replicas::Settings::default() };
         if self.trial.is_some() {
             // As with the defaults, a producer waits three times as long as a leader does for a follower.
-            settings.replica.lag_max = Duration::from_millis(self.timeout() / 3);
+            settings.replica.lag_max = Duration::from_millis(self.call_timeout_ms() / 3);
         }
         settings
     }
@@ -823,7 +823,7 @@ impl Shape {
         let (min_micros, max_micros) = self.message_micros;
         let distance_micros = self.distance * 1000;
         NetworkFaults::new(seed, self.nodes, min_micros..max_micros)
-            .with_distant(Host(DISTANT_NODE), distance_micros)
+            .with_distant_host(Host(DISTANT_NODE), distance_micros)
     }
 
     /// Returns the priority of a node for the leadership.

@@ -7,7 +7,7 @@
 //! | healed phase | `work_until` | All nodes are healed, and the clients still work. |
 //! | final phase | `ends` | The clients start no new work, and all nodes must catch up. |
 //!
-//! After the faults, the cluster gets 5 to 17 s to recover ([`Shape::service_bound`]). A disturbance that outlasts the
+//! After the faults, the cluster gets 5 to 17 s to recover ([`Shape::recovery_bound_ms`]). A disturbance that outlasts the
 //! faults restarts that period. Every later request of the application's clients must succeed within their timeout.
 //! Lasting faults are checked for 6 s, or in a fifth of the runs for 32 s, which exceeds a node's longest timers. Except
 //! in long runs, the other phases after the faults end once no call has failed for 2 s.
@@ -42,20 +42,20 @@ impl Shape {
 
     /// Extends the fault phase until `start_ms`, unless it ends later anyway. The later phases move only if the fault
     /// phase then outlasts the quorum phase.
-    pub(crate) fn recover_from(&mut self, start_ms: u64) {
+    pub(crate) fn delay_recovery_until(&mut self, start_ms: u64) {
         self.faults_until = self.faults_until.max(start_ms);
         if self.faults_until > self.quorum_until {
-            self.extend_quorum(self.faults_until - self.quorum_until);
+            self.extend_quorum_phase(self.faults_until - self.quorum_until);
         }
     }
 
     /// Lengthens the fault phase, and moves the later phases.
-    pub(crate) fn extend_faults(&mut self, extension_ms: u64) {
+    pub(crate) fn extend_fault_phase(&mut self, extension_ms: u64) {
         self.end_faults_at(self.faults_until + extension_ms);
     }
 
     /// Lengthens the quorum phase, and moves the later phases.
-    pub(crate) fn extend_quorum(&mut self, extension_ms: u64) {
+    pub(crate) fn extend_quorum_phase(&mut self, extension_ms: u64) {
         for phase_end_ms in [&mut self.quorum_until, &mut self.work_until, &mut self.ends] {
             *phase_end_ms += extension_ms;
         }
@@ -68,7 +68,7 @@ impl Shape {
     }
 
     /// Returns the time within which the cluster must serve requests again after the faults end, in milliseconds.
-    pub fn service_bound(&self) -> u64 {
+    pub fn recovery_bound_ms(&self) -> u64 {
         // A process that pauses or restarts takes up to a second. The rest is a margin.
         let restart_ms = 2000;
         // Split votes cost a few election timeouts.
@@ -80,7 +80,7 @@ impl Shape {
     }
 
     /// Returns whether a trial demands at this time that all nodes without a planned fault are healthy.
-    pub(crate) fn is_liveness_mode_at(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_trial_active_at(&self, now_ms: u64) -> bool {
         match self.trial {
             Some(Trial::Graceful) => true,
             Some(Trial::Lasting) => now_ms >= self.faults_until,
@@ -89,7 +89,7 @@ impl Shape {
     }
 
     /// Returns the timeout of a program's calls.
-    pub(crate) fn timeout(&self) -> u64 {
+    pub(crate) fn call_timeout_ms(&self) -> u64 {
         if self.trial.is_some() { PRODUCTION_TIMEOUT_MS } else { SHORT_TIMEOUT_MS }
     }
 
@@ -97,7 +97,7 @@ impl Shape {
     ///
     /// Their usual timeout, `patience`, is too short if a call has to get past a faulty node, or to queue at a leader that
     /// accepts few commands at once.
-    pub(crate) fn timeout_after_faults(&self) -> u64 {
+    pub(crate) fn timeout_after_faults_ms(&self) -> u64 {
         // The clients of the coordination workload and the members of a group have several commands in flight.
         let concurrent_commands = self.clients + 3 * self.coordinators + 2 * self.group_members;
         let may_queue = self.proposals_max < concurrent_commands;
@@ -115,11 +115,11 @@ impl Shape {
             return replicas::Settings::default().retries_within;
         }
         // With these margins, a producer stops retrying within the window, as measured by the clock of any node.
-        Duration::from_millis(self.timeout() * 3 / 2 + 1750)
+        Duration::from_millis(self.call_timeout_ms() * 3 / 2 + 1750)
     }
 
     /// Returns the factor by which a client lengthens a pause that begins at this time.
-    pub(crate) fn pace_at(&self, now_ms: u64) -> u64 {
+    pub(crate) fn pause_factor_at(&self, now_ms: u64) -> u64 {
         let are_faults_over = now_ms >= self.faults_until;
         let is_slowed = match self.trial {
             Some(Trial::Graceful) => false,

@@ -33,7 +33,12 @@ pub fn find_inevitable_time<A: Application>(
 
 /// Calls [`find_inevitable_time`] with the built-in application.
 #[must_use]
-pub fn ask_built_in(scenario: &Scenario, rule: Rule, violated_at: Duration, question: &Question) -> Answer {
+pub fn find_inevitable_time_with_default_app(
+    scenario: &Scenario,
+    rule: Rule,
+    violated_at: Duration,
+    question: &Question,
+) -> Answer {
     find_inevitable_time(scenario, &|| DefaultApp::new(&scenario.shape), rule, violated_at, question)
 }
 
@@ -52,9 +57,9 @@ fn violates_after_redraw<'a>(
     let report = contain(|report| {
         let options = Options { ignored: ignored.clone(), ..Options::default() };
         let mut world = World::new(scenario.clone(), new_app(), options);
-        let is_running = world.play_until(redraw_at);
+        let is_running = world.run_until(redraw_at);
         if is_running {
-            world.redraw(scenario.root().child("other luck", attempt));
+            world.reseed(scenario.root().child("other luck", attempt));
         }
         *report = world.run();
     });

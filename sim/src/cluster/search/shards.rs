@@ -27,7 +27,7 @@ use core::time::Duration;
 use rivven_cluster::sorted_map::SortedMap;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::search::sweep::{Order, Summary};
+use crate::cluster::search::sweep::{Summary, SweepConfig};
 use crate::kit::search::UNSHARDED;
 pub use crate::kit::search::parse_shard;
 use crate::kit::trace::TRACE_FORMAT;
@@ -38,7 +38,7 @@ pub struct Shard {
     /// Git commit of the binary that ran the shard.
     pub commit: String,
     /// Configuration of the sweep, including the number of this shard.
-    pub order: Order,
+    pub order: SweepConfig,
     /// Whether the shard has run all its seeds, and was not stopped early.
     pub is_whole: bool,
     /// Wall-clock time that the shard took.
@@ -123,8 +123,8 @@ impl Shard {
     }
 
     /// Returns the configuration of the whole sweep, with fixed values for the settings in which its shards differ.
-    fn sweep_config(&self) -> Order {
-        Order { shard: UNSHARDED, jobs: 1, ..self.order.clone() }
+    fn sweep_config(&self) -> SweepConfig {
+        SweepConfig { shard: UNSHARDED, jobs: 1, ..self.order.clone() }
     }
 
     fn is_from_same_sweep(&self, other: &Shard) -> bool {
@@ -139,7 +139,7 @@ impl Shard {
 /// # Errors
 ///
 /// [`ShardError`] if the shards are not exactly the parts of one sweep.
-pub fn merge(shards: Vec<Shard>) -> Result<(Order, Summary, Duration), ShardError> {
+pub fn merge(shards: Vec<Shard>) -> Result<(SweepConfig, Summary, Duration), ShardError> {
     let mut shards_by_number = SortedMap::new();
     for shard in shards {
         let number = shard.number();
@@ -182,7 +182,7 @@ mod tests {
     use crate::cluster::scenario::WorldKind;
 
     fn shard(number: u64) -> Shard {
-        let config = Order { shard: (number, 3), jobs: 2, ..Order::new(WorldKind::Pure, 10) };
+        let config = SweepConfig { shard: (number, 3), jobs: 2, ..SweepConfig::new(WorldKind::Pure, 10) };
         let violation = Violation { rule: Rule::Committed, what: "it is not".to_owned() };
         let summary =
             Summary { seeds: number, violations: vec![(20 - number, violation)], ..Summary::default() };

@@ -5,13 +5,13 @@ use core::time::Duration;
 use rivven_cluster::primitives::to_u64;
 
 use crate::cluster::checkers::{Rule, Violation};
-use crate::cluster::faults::{budget, damaged_nodes, voters_taken};
+use crate::cluster::faults::{damaged_nodes, lost_voter_count_max, tolerated_loss_count};
 use crate::cluster::scenario::Scenario;
 use crate::cluster::scenario::shape::Shape;
 use crate::cluster::world::Report;
 use crate::kit::faults::{Fault, Window};
 use crate::kit::search::shrink::Shrinker;
-pub use crate::kit::search::shrink::{Shrink, shrink_any};
+pub use crate::kit::search::shrink::{Shrink, shrink_sequentially};
 
 /// The smallest scenario that was found.
 pub type Shrunk<S = Scenario, V = Violation> = crate::kit::search::shrink::Shrunk<S, V>;
@@ -24,7 +24,7 @@ pub type Shrunk<S = Scenario, V = Violation> = crate::kit::search::shrink::Shrun
 pub fn shrink(scenario: &Scenario, runs_max: u64, run: &dyn Fn(&Scenario) -> Report) -> Option<Shrunk> {
     let violation = run(scenario).violation?;
     let rule = violation.rule;
-    Some(shrink_any(scenario, violation, runs_max, &|scenario| violation_of(run(scenario), rule)))
+    Some(shrink_sequentially(scenario, violation, runs_max, &|scenario| violation_of(run(scenario), rule)))
 }
 
 /// Like [`shrink`], on `jobs` threads. `on_progress` receives each smaller scenario, and returns whether to continue.
@@ -156,8 +156,8 @@ impl Shrink for Scenario {
                 lost_nodes.extend(window.fault.victims());
             }
         }
-        let removed_voter_count = voters_taken(&self.faults);
-        let lost_nodes_max = budget(&self.shape, removed_voter_count);
+        let removed_voter_count = lost_voter_count_max(&self.faults);
+        let lost_nodes_max = tolerated_loss_count(&self.shape, removed_voter_count);
         lost_nodes.len() <= lost_nodes_max
     }
 }

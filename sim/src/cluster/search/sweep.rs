@@ -14,15 +14,15 @@ use crate::cluster::observe::features::{Feature, FeaturePairs};
 use crate::cluster::scenario::{Scenario, WorldKind};
 use crate::cluster::world::{Options, Report, run};
 use crate::kit::faults::{Effects, FaultKind};
-pub use crate::kit::search::each_seed;
-use crate::kit::search::{UNSHARDED, processors};
+pub use crate::kit::search::for_each_seed;
+use crate::kit::search::{UNSHARDED, cpu_count};
 
 /// Minimum number of seeds at which a sweep must cover every kind of fault and every coverage mark.
 pub const FULL_COVERAGE_SEEDS_MIN: u64 = 1500;
 
 /// The configuration of a sweep.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Order {
+pub struct SweepConfig {
     /// The world that runs the seeds.
     pub world: WorldKind,
     /// First seed.
@@ -53,15 +53,15 @@ pub struct Order {
     pub has_hashes: bool,
 }
 
-impl Order {
+impl SweepConfig {
     /// Returns the configuration that runs the first `seed_count` seeds on all CPUs, without any filter.
-    pub fn new(world: WorldKind, seed_count: u64) -> Order {
-        Order {
+    pub fn new(world: WorldKind, seed_count: u64) -> SweepConfig {
+        SweepConfig {
             world,
             from: 1,
             seeds: seed_count,
             shard: UNSHARDED,
-            jobs: processors(),
+            jobs: cpu_count(),
             nodes: None,
             without: BTreeSet::new(),
             only: BTreeSet::new(),
@@ -134,7 +134,7 @@ impl Summary {
         self.counts.done += counts.done;
         self.counts.failed += counts.failed;
         self.counts.unknown += counts.unknown;
-        self.effective_faults += report.effects.effective();
+        self.effective_faults += report.effects.effective_fault_count();
         self.elections += report.elections;
         self.restarts += report.restarts;
         self.events += report.events;
@@ -187,10 +187,10 @@ impl Summary {
     }
 
     /// Returns the rules that were checked in too few runs, each with its required number of runs.
-    pub fn idle_rules(&self, world: WorldKind) -> Vec<(Rule, u64)> {
-        let mut idle_rules = self.tally.idle_rules(self.seeds, world);
-        idle_rules.retain(|(rule, _)| !self.ignored.contains(rule));
-        idle_rules
+    pub fn underchecked_rules(&self, world: WorldKind) -> Vec<(Rule, u64)> {
+        let mut rules = self.tally.underchecked_rules(self.seeds, world);
+        rules.retain(|(rule, _)| !self.ignored.contains(rule));
+        rules
     }
 
     /// Returns the pairs of features that no run exercised together. Only the pure world must cover all pairs, because
@@ -200,7 +200,7 @@ impl Summary {
     }
 
     /// Returns `true` if the sweep is required to reach full coverage.
-    pub fn is_covering(&self) -> bool {
+    pub fn requires_full_coverage(&self) -> bool {
         self.seeds >= FULL_COVERAGE_SEEDS_MIN && !self.is_selection
     }
 
@@ -208,18 +208,18 @@ impl Summary {
     pub fn is_clean(&self, world: WorldKind) -> bool {
         let has_full_coverage = self.ineffective_faults().is_empty()
             && self.unreached_marks(world).is_empty()
-            && self.idle_rules(world).is_empty()
+            && self.underchecked_rules(world).is_empty()
             && self.missing_feature_pairs(world).is_empty();
-        self.violations.is_empty() && (has_full_coverage || !self.is_covering())
+        self.violations.is_empty() && (has_full_coverage || !self.requires_full_coverage())
     }
 }
 
 /// Runs a sweep. Calls `on_run` after every run, and stops if it returns `false`.
-pub fn sweep(config: &Order, on_run: impl Fn(&Scenario, &Report) -> bool + Sync) -> Summary {
+pub fn sweep(config: &SweepConfig, on_run: impl Fn(&Scenario, &Report) -> bool + Sync) -> Summary {
     let is_selection = !config.only.is_empty() || config.only_on_disk || config.nodes.is_some();
     let summary = Mutex::new(Summary { is_selection, ignored: config.ignored.clone(), ..Summary::default() });
     let seed_range = config.from..config.from.saturating_add(config.seeds);
-    each_seed(seed_range, config.shard, config.jobs, |seed| {
+    for_each_seed(seed_range, config.shard, config.jobs, |seed| {
         let scenario = Scenario::draw_sized(seed, config.world, config.nodes, &config.without);
         if !config.selects(&scenario) {
             // The sweep continues with the next seed.

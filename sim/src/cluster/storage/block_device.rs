@@ -23,7 +23,7 @@ use crate::cluster::storage::busy_disk::{BusyDisk, DiskState};
 use crate::cluster::storage::content::Content;
 use crate::cluster::storage::folder::{Image, SimFolder};
 use crate::cluster::storage::page_cache::{CachedFile, PAGE_BYTES, SECTOR_BYTES};
-pub use crate::kit::faults::Cut;
+pub use crate::kit::faults::CrashMode;
 use crate::kit::runtime::choice::below;
 
 /// A command to the device.
@@ -118,7 +118,7 @@ impl DiskState for CachedFile {
         CachedFile::evict(self);
     }
 
-    fn lose_power(&mut self, cut: Cut, rng: &mut Stream) -> Loss {
+    fn lose_power(&mut self, cut: CrashMode, rng: &mut Stream) -> Loss {
         CachedFile::lose_power(self, cut, rng)
     }
 }
@@ -206,7 +206,7 @@ impl Device {
     /// Simulates a crash of the kind `cut`, after a random prefix of the pending commands. Returns what was lost.
     ///
     /// Call it before the process is dropped, so that writes from its destructors do not reach the device.
-    pub fn cut(&self, cut: Cut, rng: &mut Stream) -> Loss {
+    pub fn cut(&self, cut: CrashMode, rng: &mut Stream) -> Loss {
         let file_changes_before_command = core::mem::take(&mut *lock(&self.file_changes_before_command));
         // The commands of the device and the changes of the folder form one sequence, of which a prefix was carried out.
         let pending_count = file_changes_before_command.len() + self.folder.pending();
@@ -233,7 +233,7 @@ impl Device {
     ///
     /// The error of the store.
     #[cfg(feature = "cluster")]
-    pub fn make(&self, place: &str, owner: &Owner) -> Result<(), StorageError> {
+    pub fn create_store_if_empty(&self, place: &str, owner: &Owner) -> Result<(), StorageError> {
         if !lock(&self.disk).current().visible().is_empty() {
             return Ok(());
         }
@@ -398,7 +398,7 @@ mod tests {
             device.settle();
             write(&device, 1, 2);
             assert_eq!(read(&device, 1), 2, "a process sees what it wrote");
-            device.cut(Cut::Torn, &mut Seed::new(seed).stream("power", 0));
+            device.cut(CrashMode::Torn, &mut Seed::new(seed).stream("power", 0));
             assert!(StorageBackend::write(&device, 0, &[9]).is_err(), "a dead process writes nothing");
             let device = device.attach();
             assert_eq!(read(&device, 0), 1);
@@ -415,7 +415,7 @@ mod tests {
             device.sync_data().unwrap();
             write(&device, 1, 2);
             device.sync_data().unwrap();
-            device.cut(Cut::Torn, &mut Seed::new(seed).stream("power", 0));
+            device.cut(CrashMode::Torn, &mut Seed::new(seed).stream("power", 0));
             assert!(StorageBackend::write(&device, 0, &[9]).is_err(), "a dead process writes nothing");
             let device = device.attach();
             let first = read(&device, 0) == 1;
@@ -434,7 +434,7 @@ mod tests {
         assert!(device.sync_data().is_err());
         assert!(device.sync_data().is_ok(), "the next one lies");
         device.settle();
-        device.cut(Cut::Lost, &mut Seed::new(1).stream("power", 0));
+        device.cut(CrashMode::Lost, &mut Seed::new(1).stream("power", 0));
         let device = device.attach();
         assert_eq!((read(&device, 0), read(&device, 1)), (1, 0));
     }

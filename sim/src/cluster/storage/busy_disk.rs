@@ -1,13 +1,13 @@
 //! A disk with pending commands, whose process can crash before they complete.
 //!
 //! A store sends all commands for one batch at once. They are *pending* until the simulator *settles* the disk, after
-//! the time that a real disk would take. If the process crashes earlier (a [`Cut`]), only the commands up to a random
+//! the time that a real disk would take. If the process crashes earlier (a [`CrashMode`]), only the commands up to a random
 //! point were carried out, and a killed process may have finished a part of one write. The [`DiskState`] decides which
 //! unsynced writes survive a power loss.
 
 use rivven_cluster::rng::Stream;
 
-use crate::kit::faults::{Cut, Fault};
+use crate::kit::faults::{CrashMode, Fault};
 
 /// The contents of a disk, and of the page cache above it. Copies are made often, so they share their bytes.
 pub trait DiskState: Clone + Default {
@@ -23,7 +23,7 @@ pub trait DiskState: Clone + Default {
     /// Evicts the pages that the kernel considers clean. This may happen after a process was killed.
     fn evict(&mut self);
     /// Drops unsynced data in a power loss, as `cut` describes.
-    fn lose_power(&mut self, cut: Cut, rng: &mut Stream) -> Loss;
+    fn lose_power(&mut self, cut: CrashMode, rng: &mut Stream) -> Loss;
 }
 
 /// A disk with its pending commands.
@@ -88,7 +88,7 @@ impl<C: DiskState> BusyDisk<C> {
     }
 
     /// Simulates a crash of the kind `cut`, after the first `done_count` pending commands. Returns what was lost.
-    pub fn cut_after(&mut self, done_count: usize, cut: Cut, rng: &mut Stream) -> Loss {
+    pub fn cut_after(&mut self, done_count: usize, cut: CrashMode, rng: &mut Stream) -> Loss {
         self.ended_process_count += 1;
         let pending_commands = core::mem::take(&mut self.pending_commands);
         let (done_commands, unsent_commands) =
@@ -97,7 +97,7 @@ impl<C: DiskState> BusyDisk<C> {
             self.settled.apply(command);
         }
         let mut loss = Loss::default();
-        if cut == Cut::Killed {
+        if cut == CrashMode::Killed {
             if let Some(command) = unsent_commands.first() {
                 self.settled.apply_partially(command, rng);
             }
@@ -179,10 +179,12 @@ impl Loss {
     ///
     /// Torn and reordered writes are observable only if some of the unsynced sectors are lost and others are not.
     #[must_use]
-    pub fn is_typical_of(self, cut: Cut) -> bool {
+    pub fn is_typical_of(self, cut: CrashMode) -> bool {
         match cut {
-            Cut::Killed | Cut::Lost => self.has_lost_data(),
-            Cut::Torn | Cut::Reordered => 0 < self.lost_sectors && self.lost_sectors < self.unsynced_sectors,
+            CrashMode::Killed | CrashMode::Lost => self.has_lost_data(),
+            CrashMode::Torn | CrashMode::Reordered => {
+                0 < self.lost_sectors && self.lost_sectors < self.unsynced_sectors
+            }
         }
     }
 

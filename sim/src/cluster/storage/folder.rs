@@ -18,7 +18,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use crate::cluster::storage::busy_disk::{BusyDisk, DiskFaults, DiskState, Loss};
 use crate::cluster::storage::content::Content;
 use crate::cluster::storage::page_cache::{CachedFile, SECTOR_BYTES};
-use crate::kit::faults::Cut;
+use crate::kit::faults::CrashMode;
 use crate::kit::runtime::choice::below;
 
 /// Prefix of the file name of a segment. The number of the segment follows, in hexadecimal.
@@ -190,13 +190,13 @@ impl SimFolder {
     /// Simulates a crash of the kind `cut`, after a random prefix of the pending changes. Returns what was lost.
     ///
     /// Call it before the process is dropped, so that writes from its destructors do not reach the disk.
-    pub fn cut(&self, cut: Cut, rng: &mut Stream) -> Loss {
+    pub fn cut(&self, cut: CrashMode, rng: &mut Stream) -> Loss {
         let done_count = below(rng, self.pending() + 1);
         self.cut_after(done_count, cut, rng)
     }
 
     /// Simulates a crash of the kind `cut`, after the first `done_count` pending changes. Returns what was lost.
-    pub fn cut_after(&self, done_count: usize, cut: Cut, rng: &mut Stream) -> Loss {
+    pub fn cut_after(&self, done_count: usize, cut: CrashMode, rng: &mut Stream) -> Loss {
         lock(&self.disk).cut_after(done_count, cut, rng)
     }
 
@@ -362,7 +362,7 @@ impl SimFolder {
     }
 
     /// Lifts the [`limit_free_space`](Self::limit_free_space) for one action.
-    pub(crate) fn without_limit<T>(&self, action: impl FnOnce() -> T) -> T {
+    pub(crate) fn without_space_limit<T>(&self, action: impl FnOnce() -> T) -> T {
         let capacity = lock(&self.space).capacity.take();
         let result = action();
         lock(&self.space).capacity = capacity;
@@ -619,15 +619,16 @@ impl DiskState for FolderState {
         }
     }
 
-    fn lose_power(&mut self, cut: Cut, rng: &mut Stream) -> Loss {
-        // `Cut::Lost` drops everything that is not synced. Under the other kinds of power loss, some of it survives.
-        let may_lose_folder = !rng.chance(1, 2) || cut == Cut::Lost;
+    fn lose_power(&mut self, cut: CrashMode, rng: &mut Stream) -> Loss {
+        // `CrashMode::Lost` drops everything that is not synced. Under the other kinds of power loss, some of it survives.
+        let may_lose_folder = !rng.chance(1, 2) || cut == CrashMode::Lost;
         let loses_folder = !self.is_folder_durable && may_lose_folder;
         if loses_folder {
             *self = FolderState { last_file_id: self.last_file_id, ..FolderState::default() };
             return Loss::default();
         }
-        let kept_count = if cut == Cut::Lost { 0 } else { below(rng, self.unsynced_name_changes.len() + 1) };
+        let kept_count =
+            if cut == CrashMode::Lost { 0 } else { below(rng, self.unsynced_name_changes.len() + 1) };
         for change in &self.unsynced_name_changes[..kept_count] {
             apply_name_change(&mut self.durable_names, change);
         }
@@ -782,7 +783,7 @@ mod tests {
             file.write(0, b"newer!").unwrap();
             folder.create("new").unwrap();
             let mut rng = Seed::new(number).stream("fate", 0);
-            folder.cut_after(folder.pending(), Cut::Torn, &mut rng);
+            folder.cut_after(folder.pending(), CrashMode::Torn, &mut rng);
             assert!(file.write(0, b"late").is_err(), "the process has ended");
             let after = folder.attach();
             let mut content = [0; 6];

@@ -10,7 +10,7 @@ use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::state_machine::{StateMachine, Stored};
 use rivven_cluster::time::WallSeconds;
 
-use crate::cluster::storage::block_device::Cut;
+use crate::cluster::storage::block_device::CrashMode;
 use crate::cluster::storage::folder::SimFolder;
 
 /// Number of damaged copies of a backup that are tried before a restore.
@@ -62,7 +62,7 @@ pub fn recover(
 
 /// Returns the random stream for the power loss that follows each command of an operator.
 ///
-/// That power loss ([`Cut::Lost`]) drops everything unsynced, because all results of the command must be durable.
+/// That power loss ([`CrashMode::Lost`]) drops everything unsynced, because all results of the command must be durable.
 pub fn power_loss_rng() -> Stream {
     Seed::new(0).stream("power", 0)
 }
@@ -81,7 +81,7 @@ pub fn back_up(
     let folder = SimFolder::default();
     back_up_with_database(storage, machine, owner, &folder.attach(), BACKUP_FILE_NAME)?;
     folder.settle();
-    folder.cut(Cut::Lost, &mut power_loss_rng());
+    folder.cut(CrashMode::Lost, &mut power_loss_rng());
     let file = folder.attach().open(BACKUP_FILE_NAME)?;
     let mut bytes = vec![0; to_usize(file.length()?)];
     file.read(0, &mut bytes)?;

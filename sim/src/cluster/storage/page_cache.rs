@@ -17,7 +17,7 @@ use rivven_cluster::rng::Stream;
 pub use super::content::{PAGE_BYTES, SECTOR_BYTES};
 use crate::cluster::storage::busy_disk::Loss;
 use crate::cluster::storage::content::Content;
-use crate::kit::faults::Cut;
+use crate::kit::faults::CrashMode;
 use crate::kit::runtime::choice::below;
 
 /// A file on a disk, with its cached pages.
@@ -161,13 +161,13 @@ impl CachedFile {
     }
 
     /// Simulates a power loss. The kind of crash, `cut`, decides which unsynced changes survive.
-    pub fn lose_power(&mut self, cut: Cut, rng: &mut Stream) -> Loss {
+    pub fn lose_power(&mut self, cut: CrashMode, rng: &mut Stream) -> Loss {
         let mut loss = Loss::default();
         for change in core::mem::take(&mut self.dirty_changes) {
             let change_survives = rng.chance(1, 2);
             let Change::Write { offset, bytes } = &change else {
                 // A change of the length survives whole or not at all.
-                if cut != Cut::Lost && change_survives {
+                if cut != CrashMode::Lost && change_survives {
                     apply_change(&mut self.durable, &change);
                 }
                 continue;
@@ -177,10 +177,10 @@ impl CachedFile {
                 let sector = bytes.slice(sector_start..sector_end);
                 loss.unsynced_sectors += 1;
                 let sector_survives = match cut {
-                    Cut::Killed => true,
-                    Cut::Lost => false,
-                    Cut::Reordered => change_survives,
-                    Cut::Torn => rng.chance(1, 2),
+                    CrashMode::Killed => true,
+                    CrashMode::Lost => false,
+                    CrashMode::Reordered => change_survives,
+                    CrashMode::Torn => rng.chance(1, 2),
                 };
                 if sector_survives {
                     self.durable.write(offset + sector_start, &sector);
@@ -219,7 +219,7 @@ mod tests {
     use rivven_cluster::rng::Seed;
 
     fn lose_power(file: &mut CachedFile) {
-        file.lose_power(Cut::Lost, &mut Seed::new(1).stream("power", 0));
+        file.lose_power(CrashMode::Lost, &mut Seed::new(1).stream("power", 0));
     }
 
     /// On every file system the next sync succeeds without writing, and a power loss drops the write.

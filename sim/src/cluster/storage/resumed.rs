@@ -23,7 +23,7 @@ pub(crate) const READ_ONLY_SALT: u64 = 0;
 /// # Panics
 ///
 /// If `resumed` differs from the result of a full read.
-pub(crate) fn with_batches<F: Folder>(
+pub(crate) fn with_batches_from_full_read<F: Folder>(
     resumed: Durable,
     folder: F,
     owner: &Owner,
@@ -48,7 +48,7 @@ pub(crate) fn with_batches<F: Folder>(
 }
 
 /// Returns whether the logs in `resumed` have the same offsets, leader epochs and high watermarks as `full_logs`.
-pub(crate) fn has_extents(resumed: &Durable, full_logs: &Logs<()>) -> bool {
+pub(crate) fn has_same_extents(resumed: &Durable, full_logs: &Logs<()>) -> bool {
     // `Logs::stored` returns the summary of each log.
     let extent = |summary: Stored| (summary.partition, summary.start, summary.end, summary.epochs);
     let resumed_extents = resumed.logs.stored().into_iter().map(extent);
@@ -73,7 +73,7 @@ pub(crate) fn with_batches_from_logs(mut resumed: Durable, full_logs: &Logs<()>)
         Vec::from_iter(logs.stored().into_iter().map(key_fields))
     };
     assert!(
-        has_extents(&resumed, full_logs),
+        has_same_extents(&resumed, full_logs),
         "a start finds {:?}, but the store has {:?}",
         describe(&resumed.logs),
         describe(full_logs)

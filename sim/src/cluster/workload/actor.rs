@@ -25,7 +25,7 @@ use tokio::time::sleep;
 
 use crate::cluster::app::formats::SESSION_LIFETIME_SECONDS_MAX;
 use crate::cluster::checkers::{
-    CallReport, Checkers, Claim, ClientResponse, Delivery, Exemption, Observation, Rule,
+    CallReport, Checkers, Claim, ClientResponse, Exemption, GroupReport, Observation, Rule,
 };
 use crate::cluster::observe::coverage::{Coverage, Mark};
 use crate::cluster::scenario::conditions::{Traffic, Trial};
@@ -39,11 +39,11 @@ pub(crate) trait WorkloadEnvironment: Send + Sync {
     /// Opens a client that knows all hosts, with the certificate of a role such as client or operator.
     fn client(&self, role: Caller, timeout: Duration, seed: Seed) -> Client {
         let only_address = None;
-        self.client_of(only_address, role.into(), timeout, seed)
+        self.client_with_certificate(only_address, role.into(), timeout, seed)
     }
 
     /// Opens a client with the certificate of `holder`. It knows `only_address`, or all hosts if that is `None`.
-    fn client_of(
+    fn client_with_certificate(
         &self,
         only_address: Option<PeerName>,
         holder: Holder,
@@ -95,7 +95,7 @@ pub(crate) enum WorkloadEvent {
     /// The result that a producer or consumer has received.
     Responded(ClientResponse),
     /// What a member of the consumer group has done.
-    Delivered(Delivery),
+    Delivered(GroupReport),
     /// The program itself has found a violation of this rule, with this description.
     Violated(Rule, String),
     /// The outcome of a call, for the liveness checks.
@@ -169,7 +169,7 @@ impl WorkloadEvent {
                 if kind.is_procedure() {
                     checkers.count_check(Rule::Procedures);
                 }
-                effects.count(id, kind);
+                effects.record(id, kind);
             }
             WorkloadEvent::Reached(mark) => coverage.hit(mark),
             WorkloadEvent::RemovalRequested(nodes) => checkers.on_removal_request(&nodes),
@@ -265,7 +265,7 @@ impl WorldHandle {
     }
 
     /// Reseeds the random streams of all programs.
-    pub(crate) fn redraw(&self, seed: Seed) {
+    pub(crate) fn reseed(&self, seed: Seed) {
         for (program_id, rng) in (0..).zip(&lock(&self.shared.state).program_rngs) {
             *lock(rng) = seed.stream("program", program_id);
         }
@@ -386,7 +386,7 @@ impl Actor {
 
     /// Returns the timeout of the program's calls.
     pub(crate) fn call_timeout(&self) -> Duration {
-        Duration::from_millis(self.shape().timeout())
+        Duration::from_millis(self.shape().call_timeout_ms())
     }
 
     /// Opens a client in this role. In the role of a client, a restricted program uses its named certificate.
@@ -400,7 +400,12 @@ impl Actor {
     /// Opens a client with the certificate of `holder`.
     pub(crate) fn open_client_as(&self, holder: Holder) -> Client {
         let only_address = None;
-        self.environment.client_of(only_address, holder, self.call_timeout(), self.random_seed())
+        self.environment.client_with_certificate(
+            only_address,
+            holder,
+            self.call_timeout(),
+            self.random_seed(),
+        )
     }
 
     /// Makes the program use this certificate instead of that of a client without a name.
@@ -420,7 +425,7 @@ impl Actor {
 
     /// Opens a client that knows only one address.
     pub(crate) fn open_client_at(&self, address: PeerName) -> Client {
-        self.environment.client_of(
+        self.environment.client_with_certificate(
             Some(address),
             self.identity.unwrap_or_else(|| Caller::Client.into()),
             self.call_timeout(),
@@ -438,7 +443,7 @@ impl Actor {
     }
 
     /// Returns the simulated time in milliseconds.
-    pub(crate) fn millis_elapsed(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         self.progress().now_ns / MILLISECOND
     }
 
@@ -453,7 +458,7 @@ impl Actor {
 
     /// Returns whether programs may send this traffic now: the work is not over, and the traffic is not in its idle period.
     pub(crate) fn is_active(&self, traffic: Traffic) -> bool {
-        !self.is_work_over() && self.shape().idle_until(traffic, self.millis_elapsed()).is_none()
+        !self.is_work_over() && self.shape().paused_until(traffic, self.now_ms()).is_none()
     }
 
     /// Awaits `work`. Returns `None` if the run reaches `phase` first.
@@ -467,19 +472,19 @@ impl Actor {
 
     /// Sleeps for a random time, but not beyond the end of the work. After the faults, a run may scale the range up.
     pub(crate) async fn sleep_random_millis(&self, min_ms: u64, max_ms: u64) {
-        let factor = self.shape().pace_at(self.millis_elapsed());
+        let factor = self.shape().pause_factor_at(self.now_ms());
         let duration = self.random_millis(min_ms * factor, max_ms * factor);
         self.until_phase(Phase::WorkOver, sleep(duration)).await;
     }
 
     /// Waits until a time in milliseconds.
     pub(crate) async fn wait_until(&self, at_ms: u64) {
-        sleep(Duration::from_millis(at_ms.saturating_sub(self.millis_elapsed()))).await;
+        sleep(Duration::from_millis(at_ms.saturating_sub(self.now_ms()))).await;
     }
 
     /// Waits while this traffic is in its idle period.
     pub(crate) async fn wait_while_idle(&self, traffic: Traffic) {
-        if let Some(resumes_at_ms) = self.shape().idle_until(traffic, self.millis_elapsed()) {
+        if let Some(resumes_at_ms) = self.shape().paused_until(traffic, self.now_ms()) {
             self.wait_until(resumes_at_ms).await;
         }
     }

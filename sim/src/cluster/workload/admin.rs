@@ -45,7 +45,7 @@ pub fn draw_command(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
             add_partition(metadata, topic)
         }
         5 | 6 => toggle_draining(metadata, rng),
-        7 => plan(metadata),
+        7 => plan_rebalance(metadata),
         8 if rng.chance(1, 2) => Some(Command::CancelPlan { plan: metadata.plan()?.id }),
         9 => {
             let (id, partition) = sampled_partition?;
@@ -206,7 +206,7 @@ fn toggle_draining(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
 }
 
 /// Returns the command that rebalances the cluster, unless it is balanced.
-pub(crate) fn plan(metadata: &Metadata) -> Option<Command> {
+pub(crate) fn plan_rebalance(metadata: &Metadata) -> Option<Command> {
     // Only draining nodes are evacuated.
     let is_evacuated_anyway = |_node| false;
     let nodes = planning::nodes(metadata, is_evacuated_anyway);

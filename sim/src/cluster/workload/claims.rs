@@ -42,10 +42,6 @@ impl Actor {
     /// Describes a result for a violation. The location is that of the check, which follows the call in the source.
     #[track_caller]
     fn describe(&self, result: &dyn Debug) -> String {
-        format!(
-            "at {} ms, the call before {} has returned {result:?}",
-            self.millis_elapsed(),
-            Location::caller()
-        )
+        format!("at {} ms, the call before {} has returned {result:?}", self.now_ms(), Location::caller())
     }
 }

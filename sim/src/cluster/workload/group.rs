@@ -23,7 +23,7 @@ use super::actor::{Actor, Phase, WorkloadEvent, random_session_lifetime};
 use super::records::{open_manager, report_records};
 use crate::cluster::app::formats::{GROUP_NAME, KEY_PREFIX};
 use crate::cluster::app::names::FIRST_TOPIC;
-use crate::cluster::checkers::{Delivery, Needs, Processed};
+use crate::cluster::checkers::{GroupReport, Needs, Processed};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::kit::runtime::choice::pick;
@@ -116,7 +116,9 @@ impl Plan {
     /// Returns the program of a member. It starts again after each crash.
     pub(super) fn program(self, actor: Actor) -> BoxFuture<()> {
         Box::pin(async move {
-            actor.report(WorkloadEvent::Delivered(Delivery::Expected { begins_at_end: self.begins_at_end }));
+            actor.report(WorkloadEvent::Delivered(GroupReport::Configured {
+                begins_at_end: self.begins_at_end,
+            }));
             // A group that begins at the end would skip the backlog.
             if self.starts_late && !self.begins_at_end {
                 actor.wait_until(actor.shape().faults_until / 2).await;
@@ -164,7 +166,7 @@ impl Plan {
 
     /// Joins the group and processes records, until the member leaves or crashes, or the backlog is drained.
     async fn participate(&self, actor: &Actor, client: &Client, manager: Arc<PartitionManager>) {
-        let member_name = format!("member {}.{}", actor.program_id, actor.millis_elapsed());
+        let member_name = format!("member {}.{}", actor.program_id, actor.now_ms());
         let join_request = GroupConsumer::join_with(
             Arc::clone(&manager),
             GROUP_NAME,
@@ -181,7 +183,7 @@ impl Plan {
                 && received_at.elapsed() < REVOCATION_TIMEOUT / 8
                 && self.guarantee == Guarantee::AtLeastOnce
             {
-                actor.report(WorkloadEvent::Delivered(Delivery::Finished {
+                actor.report(WorkloadEvent::Delivered(GroupReport::Finished {
                     member: member_name.clone(),
                     position,
                     at: actor.progress().last_index,
@@ -257,8 +259,8 @@ impl Plan {
             actor.hit(Mark::PartFinished);
         }
         let values = batch.records.into_iter().map(|consumed| consumed.record.value).collect();
-        actor.report(WorkloadEvent::Delivered(Delivery::Values(values)));
-        actor.report(WorkloadEvent::Delivered(Delivery::Processed {
+        actor.report(WorkloadEvent::Delivered(GroupReport::ProcessedValues(values)));
+        actor.report(WorkloadEvent::Delivered(GroupReport::Processed {
             partition,
             offsets: first_offset..end_offset,
             guarantee: processing_outcome,

@@ -45,7 +45,7 @@ pub(super) async fn keep_lease(actor: Actor) {
             is_valid = lease.remaining().is_some();
             // The reported call must span all missed renewals. They lie within one lifetime, which here equals the call
             // timeout, before the previous check. A quarter more covers the second since that check.
-            let lifetime_ns = actor.shape().timeout() * MILLISECOND;
+            let lifetime_ns = actor.shape().call_timeout_ms() * MILLISECOND;
             let first_miss_min_ns = actor.progress().now_ns.saturating_sub(lifetime_ns * 5 / 4);
             let began_ns = opened_at_ns.max(first_miss_min_ns);
             let failure = if is_valid { None } else { Some(format!("a lease of {lifetime:?} is lost")) };

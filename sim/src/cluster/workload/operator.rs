@@ -38,7 +38,7 @@ pub(super) async fn request_operation(actor: Actor, window: Window) {
 /// Repeats the request until it succeeds, or until the deadline if there is one. Reassignments continue after a success.
 async fn retry_operation(actor: &Actor, window: &Window, deadline_ms: Option<u64>) {
     let client = actor.open_client(Caller::Operator);
-    while deadline_ms.is_none_or(|deadline_ms| actor.millis_elapsed() < deadline_ms) {
+    while deadline_ms.is_none_or(|deadline_ms| actor.now_ms() < deadline_ms) {
         if window.fault == Fault::Reassignments {
             reassign(actor, &client, window).await;
             continue;
@@ -61,7 +61,7 @@ pub(super) async fn add_joiner(actor: Actor) {
     let first_start_ms = shape.first_start_at(host);
     let address = address_of(host);
     sleep(actor.random_millis(first_start_ms / 2, first_start_ms + 200)).await;
-    while actor.millis_elapsed() < first_start_ms + 1000 {
+    while actor.now_ms() < first_start_ms + 1000 {
         if client.add_member(node_id(host), address.clone(), shape.votes(host)).await.is_ok() {
             actor.hit(Mark::AddedByHand);
             return;

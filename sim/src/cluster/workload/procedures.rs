@@ -93,7 +93,7 @@ pub(super) async fn enroll_around_data_loss(actor: Actor, data_loss: Window) {
 
 /// Returns the address that the node of a host advertises at the start of a run.
 pub(super) fn address_of(host: u64) -> PeerName {
-    Names::default().own(host).name()
+    Names::default().advertised_by(host).name()
 }
 
 /// Returns the host number and the node ID of each member that has an address.

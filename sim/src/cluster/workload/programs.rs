@@ -113,7 +113,7 @@ fn fault_programs(
     // The nodes that join after a recovery have IDs that an operator has chosen, which rules out join tokens.
     let uses_tokens = shape.successors == 0 && !shape.has_upgrade() && scenario.world == WorldKind::Pure;
     for window in scenario.faults.iter().cloned() {
-        if window.fault.kind().is_request() {
+        if window.fault.kind().is_operator_request() {
             programs.push(Box::pin(operator::request_operation(new_actor(), window)));
         } else if window.fault == Fault::UnreadableState && has_key_value_store {
             programs.push(Box::pin(coordination::garble_state(new_actor(), window)));
@@ -179,7 +179,7 @@ fn database_programs(
     new_actor: impl Fn() -> Actor,
 ) -> Vec<BoxFuture<()>> {
     let mut programs: Vec<BoxFuture<()>> = Vec::new();
-    if app.has_hoarders() {
+    if app.fills_disks() {
         let hides_growth = shape.on_disk.is_some_and(|settings| settings.hides_growth);
         for _ in 0..hoarder::HOARDER_COUNT {
             programs.push(Box::pin(hoarder::fill_disks(new_actor(), hides_growth)));

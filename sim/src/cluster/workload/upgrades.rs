@@ -3,7 +3,7 @@
 use rivven_cluster::rng::Seed;
 
 use crate::cluster::scenario::conditions::Trial;
-use crate::cluster::scenario::shape::{NEVER, Shape};
+use crate::cluster::scenario::shape::{NEVER_MS, Shape};
 
 /// The release that every node runs at the start.
 const FIRST_RELEASE: u16 = 1;
@@ -31,7 +31,7 @@ impl Upgrades {
     /// Each release reaches the nodes in a random order, and may be rolled back on the first node for a while.
     pub fn draw(seed: Seed, shape: &Shape, latest_release: u16) -> Upgrades {
         let mut rng = seed.stream("releases", 0);
-        let is_upgraded_by_operator = shape.upgrade_at == NEVER;
+        let is_upgraded_by_operator = shape.upgrade_at == NEVER_MS;
         if is_upgraded_by_operator {
             return Upgrades::default();
         }
@@ -60,7 +60,7 @@ impl Upgrades {
     }
 
     /// Returns the restarts with another release, each as a time in milliseconds and a node.
-    pub fn steps(&self) -> impl Iterator<Item = (u64, u64)> {
+    pub fn restarts(&self) -> impl Iterator<Item = (u64, u64)> {
         self.deployments.iter().map(|deployment| (deployment.at_ms, deployment.node))
     }
 

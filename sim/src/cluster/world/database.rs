@@ -10,7 +10,7 @@ use rivven_cluster::time::WallSeconds;
 use super::disk::{DatabaseDisk, DatabaseImage, NodeDisk};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::databases::Contents;
-use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
+use crate::cluster::storage::block_device::{CrashMode, Device, DiskFaults};
 use crate::cluster::storage::offline::{OfflineBackup, SurvivorState, power_loss_rng};
 
 /// Returns whether the latest release of an application keeps its state on disk.
@@ -56,7 +56,7 @@ impl DatabaseDisk {
     }
 
     /// Simulates a crash of the kind `cut`, which may lose unsynced writes.
-    pub(super) fn cut(&self, cut: Cut, rng: &mut Stream) {
+    pub(super) fn cut(&self, cut: CrashMode, rng: &mut Stream) {
         if self.has_database {
             self.device.cut(cut, rng);
         }
@@ -104,7 +104,7 @@ impl NodeDisk {
         let mut machine = self.database.open(app, release).map_err(DatabaseError::Failed)?;
         let result = command(self, &mut machine);
         self.database.settle();
-        self.database.cut(Cut::Lost, &mut power_loss_rng());
+        self.database.cut(CrashMode::Lost, &mut power_loss_rng());
         match result {
             // A binary that was rolled back refuses the data of a later release. The operator then tries the next release.
             Err(BackupError::NeedsDatabase | BackupError::Unloadable(_))

@@ -46,7 +46,7 @@ impl RecorderSettings {
             checkers.record_violation(Rule::Replay, format!("a flight shows what users wrote: {user_data}"));
         }
         let replay_result = decode_flight(&file).map(|flight| replay(&flight, &mut Trace::off()));
-        if replay_result.as_ref().is_ok_and(|outcome| outcome.is_same()) {
+        if replay_result.as_ref().is_ok_and(|outcome| outcome.matches_recording()) {
             reachable!(coverage, FlightReplayed);
             checkers.count_check(Rule::Replay);
         } else {

@@ -12,7 +12,7 @@ use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::sorted_map::SortedMap;
 
 use super::snapshot_damage::SnapshotDamage;
-use crate::cluster::storage::resumed::{check_producers, has_extents, with_batches_from_logs};
+use crate::cluster::storage::resumed::{check_producers, has_same_extents, with_batches_from_logs};
 
 /// Identifies a record batch.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
@@ -169,7 +169,7 @@ impl Inventory {
 
     /// Adds the batches of the inventory to the state that a new process has read from its checkpoint, which lists none.
     pub(super) fn add_batches(&self, resumed: Durable) -> Durable {
-        let lacks_last_write = has_extents(&resumed, &self.earlier_logs);
+        let lacks_last_write = has_same_extents(&resumed, &self.earlier_logs);
         if lacks_last_write {
             with_batches_from_logs(resumed, &self.earlier_logs)
         } else {

@@ -33,4 +33,4 @@ pub use self::{
     report::{Options, Report},
     run::{contain, run},
 };
-pub use crate::kit::runtime::panics::caught;
+pub use crate::kit::runtime::panics::catch_panic;

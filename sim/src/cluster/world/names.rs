@@ -34,7 +34,7 @@ pub(crate) struct Names {
 
 impl Names {
     /// Returns the address that a node advertises for itself.
-    pub(crate) fn own(self, node: u64) -> Address {
+    pub(crate) fn advertised_by(self, node: u64) -> Address {
         Address { node, variant: if self.have_moved { NameVariant::Moved } else { NameVariant::Original } }
     }
 
@@ -42,7 +42,7 @@ impl Names {
     pub(crate) fn name_in_config(self, node: u64, peer: u64) -> Address {
         // Half of all pairs of nodes know each other by their aliases.
         let is_alias = self.use_aliases && (node + peer) % 2 == 1;
-        if is_alias { Address { node: peer, variant: NameVariant::Alias } } else { self.own(peer) }
+        if is_alias { Address { node: peer, variant: NameVariant::Alias } } else { self.advertised_by(peer) }
     }
 
     /// Checks whether an address resolves to its node at this time.
@@ -96,7 +96,7 @@ mod tests {
     fn names_round_trip_and_old_names_stop_resolving_after_a_move() {
         let aliased = Names { use_aliases: true, ..Names::default() };
         let moved = Names { have_moved: true, ..Names::default() };
-        let addresses = [aliased.own(3), aliased.name_in_config(2, 3), moved.own(3)];
+        let addresses = [aliased.advertised_by(3), aliased.name_in_config(2, 3), moved.advertised_by(3)];
         for address in addresses {
             assert_eq!(Address::of(&address.name()), address);
         }

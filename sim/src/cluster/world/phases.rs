@@ -9,7 +9,7 @@
 //!
 //! Most of the processor time of a run would go into the *quiet* phases, 2 and 3. So they end early, once the operator is
 //! done and the cluster has served its clients for a while. The exception is phase 2 in *liveness mode*, which tests that
-//! the quorum keeps serving. A phase gets longer only if the deadline of the recovery moves (see `checkers::recovery`).
+//! the quorum keeps serving. A phase gets longer only if the deadline of the recovery moves (see `checkers::recovery_period`).
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -90,10 +90,10 @@ impl Phases {
         let bits_max = transfer_count_max * state_bytes_max * u64::from(u8::BITS);
         // One kbit/s is one bit per millisecond.
         let transfer_millis_max = bits_max / planned_shape.link_kbits;
-        let recovery_millis_max = planned_shape.service_bound();
+        let recovery_millis_max = planned_shape.recovery_bound_ms();
         let transfer_deadline = planned_shape.faults_until + recovery_millis_max + transfer_millis_max;
         let has_progressed = fetched_bytes > self.fetched_state_bytes;
-        if has_progressed && now < checkers.recovery.deadline().min(transfer_deadline) {
+        if has_progressed && now < checkers.recovery_period.deadline().min(transfer_deadline) {
             checkers.extend_recovery(Exemption::QuorumFetches, now);
         }
         self.fetched_state_bytes = fetched_bytes;
@@ -122,7 +122,7 @@ impl Phases {
             shape.quorum_until = now;
         }
         // If the cluster was disturbed for longer than planned, the phases move.
-        shape.recover_from(checkers.recovery.since);
+        shape.delay_recovery_until(checkers.recovery_period.since_ms);
         let has_faulty_minority = now < shape.quorum_until;
         let phase_start = if has_faulty_minority { shape.faults_until } else { shape.quorum_until };
         // If nothing is committed after the initial snapshot (`BIRTH`), the cluster has not formed. The minority is then
@@ -171,7 +171,7 @@ impl Phases {
             return None;
         }
         let health_complaint =
-            checkers.health_complaint(Duration::from_millis(shape.work_until), remaining_nodes);
+            checkers.describe_health_problem(Duration::from_millis(shape.work_until), remaining_nodes);
         if shape.is_monitored
             && let Some(description) = health_complaint
         {
@@ -232,7 +232,7 @@ impl Phases {
                 checkers.extend_recovery(Exemption::DefaultTimeouts, now.min(timeout_expires_at));
             }
         }
-        let is_overdue = now >= shape.ends.max(checkers.recovery.deadline());
+        let is_overdue = now >= shape.ends.max(checkers.recovery_period.deadline());
         if is_overdue {
             checkers.record_violation(rule, format!("not caught up in the end: {description}"));
         }
@@ -244,7 +244,7 @@ impl Phases {
     /// With tiny limits, a reassignment, a backlog, a fetch or a backup may need longer than planned.
     fn extend_for_slow_progress(&self, shape: &Shape, obstacle_rule: Rule, checkers: &mut Checkers) {
         let extended_end = shape.ends + shape.ends / 2;
-        let recovery_millis_max = shape.service_bound();
+        let recovery_millis_max = shape.recovery_bound_ms();
         let latest_recovery_start = extended_end.saturating_sub(recovery_millis_max);
         let mut recovery_start = self.obstacle_changed_at.min(latest_recovery_start);
         // An unanswered request or a health check may be waiting for the result of a job.

@@ -154,13 +154,17 @@ impl Roster {
 
     /// Returns the planned upgrades and downgrades of the library and of the application.
     pub(super) fn version_changes(&self) -> Vec<VersionChange> {
-        let changes = self.shape.version_changes().into_iter().chain(self.app_upgrades.steps());
+        let changes = self.shape.version_changes().into_iter().chain(self.app_upgrades.restarts());
         changes.map(|(at_millis, host)| VersionChange { at_millis, host }).collect()
     }
 
     /// Returns the highest feature level of a process that starts at this time.
     pub(super) fn feature_level(&self, host: u64, at_millis: u64) -> u16 {
-        if self.upgraded_hosts.contains(&host) { FEATURE_LEVEL } else { self.shape.features(host, at_millis) }
+        if self.upgraded_hosts.contains(&host) {
+            FEATURE_LEVEL
+        } else {
+            self.shape.feature_level_at(host, at_millis)
+        }
     }
 
     /// Returns the release of the application in a process that starts at this time.
@@ -199,7 +203,7 @@ impl Roster {
         let shape = &self.shape;
         let id = self.id(host);
         // The address that the node advertises.
-        let address = names.own(host).name();
+        let address = names.advertised_by(host).name();
         let peers = match self.joined_nodes.get(&host) {
             Some(node) => node.peers.iter().filter(|peer| **peer != address).cloned().collect(),
             None => {
@@ -227,13 +231,13 @@ impl Roster {
         effects: &Effects,
         checkers: &Checkers,
     ) -> BTreeSet<u64> {
-        let effective_faults = scenario.faults.iter().filter(|window| effects.had(window.id));
+        let effective_faults = scenario.faults.iter().filter(|window| effects.had_effect(window.id));
         let lost_ids = lost_nodes(effective_faults)
             .into_iter()
             .chain(self.retired_ids.iter().copied())
             .chain(checkers.removed_nodes());
         // A joining node is lost, too, if it knows only lost peers.
-        let lost_ids = checkers.add_stranded_joiners(&scenario.shape, lost_ids.collect());
+        let lost_ids = checkers.with_stranded_joiners(&scenario.shape, lost_ids.collect());
         let hosts = (1..=self.shape.nodes).chain(self.joined_nodes.keys().copied());
         hosts.map(|host| self.id(host)).filter(|id| !lost_ids.contains(id)).collect()
     }

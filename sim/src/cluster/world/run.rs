@@ -5,7 +5,7 @@ use super::{pure, turmoil};
 use crate::cluster::checkers::{Rule, Violation};
 use crate::cluster::scenario::{Scenario, WorldKind};
 use crate::cluster::workload::default_app::DefaultApp;
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 /// Runs a scenario with the built-in application.
 pub fn run(scenario: &Scenario, options: Options) -> Report {
@@ -21,7 +21,7 @@ pub fn run(scenario: &Scenario, options: Options) -> Report {
 /// Calls `run` to fill in a report, and records a panic as a violation of [`Rule::Invariant`].
 pub fn contain(run: impl FnOnce(&mut Report)) -> Report {
     let mut report = Report::default();
-    if let Err(message) = caught(|| run(&mut report)) {
+    if let Err(message) = catch_panic(|| run(&mut report)) {
         report.violation = Some(Violation { rule: Rule::Invariant, what: format!("a panic: {message}") });
     }
     report

@@ -20,11 +20,11 @@ use rivven_cluster::rng::Stream;
 
 use super::decay::{Decay, SEGMENT_BYTES, undo_fatal_damage};
 use super::inventory::{BatchId, Inventory, starts_after_quarantine};
-use crate::cluster::storage::block_device::{Cut, Device, DiskFaults, Loss};
+use crate::cluster::storage::block_device::{CrashMode, Device, DiskFaults, Loss};
 use crate::cluster::storage::content::Content;
 use crate::cluster::storage::folder::{self, SimFolder};
 use crate::cluster::storage::offline;
-use crate::cluster::storage::resumed::{READ_ONLY_SALT, with_batches};
+use crate::cluster::storage::resumed::{READ_ONLY_SALT, with_batches_from_full_read};
 
 /// The simulated medium that holds a store: a block device or a folder.
 pub(super) trait Medium: Send {
@@ -45,7 +45,7 @@ pub(super) trait Medium: Send {
     fn settle(&self);
 
     /// Crashes the process at a random point among the disk commands that have not settled.
-    fn cut(&self, crash_mode: Cut, rng: &mut Stream) -> Loss;
+    fn cut(&self, crash_mode: CrashMode, rng: &mut Stream) -> Loss;
 
     /// Returns the durable content.
     fn image(&self) -> Image;
@@ -97,7 +97,7 @@ impl ProductionDisk {
     /// Cuts the power right after an offline command of an operator, whose effects must be durable by then.
     pub(super) fn cut_power_after_command(&self) {
         self.medium.settle();
-        self.medium.cut(Cut::Lost, &mut offline::power_loss_rng());
+        self.medium.cut(CrashMode::Lost, &mut offline::power_loss_rng());
     }
 
     pub(super) fn store(&mut self) -> &mut dyn Storage {
@@ -217,7 +217,7 @@ impl ProductionDisk {
     }
 
     /// Crashes the process that has the store open.
-    pub(super) fn cut(&mut self, crash_mode: Cut, rng: &mut Stream) -> InterruptedWrite {
+    pub(super) fn cut(&mut self, crash_mode: CrashMode, rng: &mut Stream) -> InterruptedWrite {
         let was_writing = core::mem::take(&mut self.is_writing);
         // Cut the medium first: writes that the store makes while it is dropped must not be saved.
         let loss = self.medium.cut(crash_mode, rng);
@@ -252,7 +252,7 @@ fn single_batch_read(BatchId { partition, first_offset }: BatchId) -> Read {
 fn open_redb(device: &Device, owner: &Owner) -> Result<RedbStorage, StorageError> {
     let device = device.attach();
     let location = format!("the disk of node {}", owner.node);
-    device.make(&location, owner)?;
+    device.create_store_if_empty(&location, owner)?;
     RedbStorage::open_backend(device, &location, owner)
 }
 
@@ -286,7 +286,7 @@ impl Medium for Device {
         Device::settle(self);
     }
 
-    fn cut(&self, crash_mode: Cut, rng: &mut Stream) -> Loss {
+    fn cut(&self, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
         Device::cut(self, crash_mode, rng)
     }
 
@@ -344,14 +344,14 @@ impl Medium for SimFolder {
             Some(folder_before_start) if has_booted_before => folder_before_start,
             _ => self.attach(),
         };
-        match with_batches(resumed, folder_to_read, owner) {
+        match with_batches_from_full_read(resumed, folder_to_read, owner) {
             // The full read has found damage that the start has not. Bit rot may have hit the only copy of a batch, and the
             // checkers expect such a node to start empty. So let the store find the damage, and quarantine itself.
             Err(StorageError::Damaged { .. }) => {
                 store.verify_at_next_start();
                 drop(store);
                 let (store, resumed) = open_or_quarantine(&self.attach(), open_store)?;
-                Ok((Box::new(store), with_batches(resumed, self.attach(), owner)?))
+                Ok((Box::new(store), with_batches_from_full_read(resumed, self.attach(), owner)?))
             }
             Err(error) => Err(error),
             Ok(durable) => Ok((Box::new(store), durable)),
@@ -374,7 +374,7 @@ impl Medium for SimFolder {
         SimFolder::settle(self);
     }
 
-    fn cut(&self, crash_mode: Cut, rng: &mut Stream) -> Loss {
+    fn cut(&self, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
         SimFolder::cut(self, crash_mode, rng)
     }
 

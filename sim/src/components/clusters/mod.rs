@@ -31,7 +31,7 @@ use rivven_cluster::rng::Seed;
 use self::fleet::Fleet;
 use self::marks::Mark;
 use super::Outcome;
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 /// Time for which a member must be silent before a joining node may replace it.
 const REPLACEMENT_SILENCE_MILLIS: NonZeroU16 = NonZeroU16::new(3000).expect("not zero");
@@ -42,7 +42,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     // The guard overrides the library's default until the run ends.
     let _knobs_guard = Knobs::from_iter([(Knob::ReplacementMillis, REPLACEMENT_SILENCE_MILLIS)]).enter();
     let mut fleet = Fleet::new(Seed::new(seed).stream("clusters", 0), verbose);
-    let result = caught(|| {
+    let result = catch_panic(|| {
         operator::operate(&mut fleet);
         healing::heal(&mut fleet);
     });

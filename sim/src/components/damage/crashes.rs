@@ -8,7 +8,7 @@ use super::history::{Appends, EMPTY_STATE_BYTES, History};
 use super::layout;
 use super::offline::open_store;
 use super::run::Run;
-use crate::cluster::storage::block_device::Cut;
+use crate::cluster::storage::block_device::CrashMode;
 use crate::cluster::storage::folder::SimFolder;
 use crate::kit::runtime::choice::pick;
 
@@ -37,7 +37,7 @@ pub(super) fn check_double_crashes(run: &mut Run, disk: &SimFolder) {
         *pick(&mut run.probe_rng, &[Operation::NextStep, Operation::InstallSnapshot, append, append]);
     let mut history = run.history.clone();
     // A new process knows nothing of a snapshot that was saved but not used yet.
-    history.model.take_saved();
+    history.model.take_saved_snapshot();
     crash_at_each_point(run, disk, &history, &[first_operation, Operation::Compact])
         .expect("a crash does not damage a store");
 }
@@ -72,7 +72,7 @@ fn crash_at_each_point(
         if crash_point > change_count {
             break;
         }
-        let crash_mode = *pick(&mut run.probe_rng, &[Cut::Killed, Cut::Torn, Cut::Lost]);
+        let crash_mode = *pick(&mut run.probe_rng, &[CrashMode::Killed, CrashMode::Torn, CrashMode::Lost]);
         run.print_event(format_args!(
             "{operation:?} on a copy ends after {crash_point} changes: {crash_mode:?}"
         ));

@@ -13,8 +13,8 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::WallSeconds;
 
-use crate::cluster::storage::resumed::has_extents;
-use crate::cluster::storage::suite::{Life, Step, carry_out};
+use crate::cluster::storage::resumed::has_same_extents;
+use crate::cluster::storage::suite::{Step, StoreModel, perform_step};
 
 /// A partition that the random operations never change, so that its batches grow old.
 pub(super) const QUIET_PARTITION: PartitionId = PartitionId { topic: TopicId::new(8), number: 0 };
@@ -38,9 +38,9 @@ pub(super) struct Appends {
 #[derive(Clone)]
 pub(super) struct History {
     /// Generates the writes, and models the state that they lead to.
-    pub(super) model: Life,
+    pub(super) model: StoreModel,
     /// `None` once a crash can no longer undo the last write.
-    pub(super) model_before_last_write: Option<Life>,
+    pub(super) model_before_last_write: Option<StoreModel>,
     /// Every batch that was ever appended, as its leader wrote it, by its partition, epoch and first offset.
     pub(super) appended_batches: SortedMap<(PartitionId, LeaderEpoch, Offset), Batch>,
     /// Epoch of the next batch. It grows whenever offsets may be reused.
@@ -50,7 +50,7 @@ pub(super) struct History {
 impl History {
     pub(super) fn new(rng: Stream) -> History {
         History {
-            model: Life::of(rng),
+            model: StoreModel::with_rng(rng),
             model_before_last_write: None,
             appended_batches: SortedMap::new(),
             epoch: LeaderEpoch::new(1),
@@ -59,9 +59,9 @@ impl History {
 
     /// Performs the next random operation of the model.
     pub(super) fn perform_next_step(&mut self, store: &mut impl Storage) -> Result<(), StorageError> {
-        match self.model.step() {
+        match self.model.next_step() {
             Step::Write(write_batch) => self.write(store, write_batch),
-            save @ Step::Save(_) => carry_out(store, &save),
+            save @ Step::Save(_) => perform_step(store, &save),
         }
     }
 
@@ -87,8 +87,8 @@ impl History {
         }
         let step = Step::Write(write_batch);
         self.model_before_last_write = Some(self.model.clone());
-        self.model.done(&step);
-        carry_out(store, &step)
+        self.model.apply(&step);
+        perform_step(store, &step)
     }
 
     /// Appends batches to the quiet partition, in one write.
@@ -123,7 +123,7 @@ impl History {
         state_bytes: usize,
     ) -> Result<(), StorageError> {
         // The installed snapshot supersedes one that was saved but not used yet.
-        self.model.take_saved();
+        self.model.take_saved_snapshot();
         let Durable { snapshot, hard_state, .. } = &self.model.durable;
         let previous_snapshot = snapshot.clone().expect("the node is a member");
         let position = Position {
@@ -152,7 +152,7 @@ impl History {
     fn matches_model(&self, recovered: &Durable) -> bool {
         let without_partitions = |durable: &Durable| Durable { logs: Logs::default(), ..durable.clone() };
         without_partitions(recovered) == without_partitions(&self.model.durable)
-            && has_extents(recovered, &self.model.durable.logs)
+            && has_same_extents(recovered, &self.model.durable.logs)
     }
 
     /// Returns the batches that are not deleted.

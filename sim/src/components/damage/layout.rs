@@ -45,7 +45,7 @@ pub(super) fn names_with_prefix(disk: &SimFolder, prefix: &str) -> Vec<String> {
 pub(super) fn overwrite(disk: &SimFolder, name: &str, offset: usize, bytes: &[u8]) {
     let mut file = disk.attach().open(name).expect("the file exists");
     // The limit on free space does not apply to damage, even if that fills a hole in the file.
-    let result = disk.without_limit(|| file.write(to_u64(offset), bytes));
+    let result = disk.without_space_limit(|| file.write(to_u64(offset), bytes));
     result.and_then(|()| file.sync()).expect("the disk is sound");
     disk.settle();
 }

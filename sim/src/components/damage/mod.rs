@@ -25,13 +25,13 @@ mod segments;
 use self::marks::Mark;
 use self::run::Run;
 use super::Outcome;
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 /// Runs one seed. With `verbose`, it prints the events of the run.
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut run = Run::new(seed, verbose);
     let simulate = if seed.is_multiple_of(10) { redb_store::simulate } else { segments::simulate };
-    let violation = caught(|| simulate(&mut run)).err();
+    let violation = catch_panic(|| simulate(&mut run)).err();
     Outcome { marks: run.marks.including(Mark::ALL), violation, ..Outcome::default() }
 }

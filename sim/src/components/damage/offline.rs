@@ -13,7 +13,7 @@ use super::history::{read_all, read_logs};
 use super::marks::Mark;
 use super::run::Run;
 use super::{backups, layout};
-use crate::cluster::storage::block_device::Cut;
+use crate::cluster::storage::block_device::CrashMode;
 use crate::cluster::storage::folder::SimFolder;
 use crate::cluster::storage::suite::{SEGMENT_BYTES, owner};
 use crate::kit::runtime::choice::below;
@@ -162,7 +162,7 @@ pub(super) fn check_quarantine(run: &mut Run, disk: &SimFolder, faults: &Faults)
 /// Interrupts a quarantine with a power loss, and checks that a retry whose sync fails leaves the marker file as it is.
 fn interrupt_quarantine(run: &mut Run, disk: &SimFolder) {
     quarantine_store(&disk.attach()).expect("the directory is writable");
-    disk.cut(Cut::Torn, &mut run.rng);
+    disk.cut(CrashMode::Torn, &mut run.rng);
     let had_marker = is_being_quarantined(&disk.attach());
     let mut disk_faults = disk.disk_faults();
     disk_faults.fails_next_sync = true;

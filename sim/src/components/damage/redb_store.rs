@@ -15,7 +15,7 @@ use super::history::{Appends, EMPTY_STATE_BYTES, QUIET_PARTITION};
 use super::marks::Mark;
 use super::run::{Run, pick_if_any};
 use crate::cluster::storage::block_device::Device;
-use crate::cluster::storage::suite::{knows_its_owner, owner};
+use crate::cluster::storage::suite::{check_rejects_other_owner, owner};
 use crate::kit::runtime::choice::below;
 
 /// Length of the checksum with which each value begins.
@@ -43,7 +43,7 @@ enum Removal {
 pub(super) fn simulate(run: &mut Run) {
     let device = Device::default();
     // No other node may open the store.
-    knows_its_owner(|owner| {
+    check_rejects_other_owner(|owner| {
         open_store(&device, owner)?;
         Ok(())
     });

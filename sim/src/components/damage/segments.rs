@@ -9,7 +9,7 @@ use super::history::{Appends, EMPTY_STATE_BYTES};
 use super::marks::Mark;
 use super::run::Run;
 use super::{crashes, layout, offline, probes};
-use crate::cluster::storage::block_device::Cut;
+use crate::cluster::storage::block_device::CrashMode;
 use crate::cluster::storage::folder::SimFolder;
 use crate::cluster::storage::suite::{SEGMENT_BYTES, owner};
 use crate::kit::runtime::choice::{below, pick};
@@ -71,7 +71,7 @@ pub(super) fn simulate(run: &mut Run) {
         {
             host.faults.assert_explains(&error, Severity::FailsAnything);
         }
-        let crash_mode = *pick(&mut host.run.rng, &[Cut::Killed, Cut::Torn, Cut::Lost]);
+        let crash_mode = *pick(&mut host.run.rng, &[CrashMode::Killed, CrashMode::Torn, CrashMode::Lost]);
         host.disk.cut(crash_mode, &mut host.run.rng);
         if host.run.rng.chance(1, 3) && host.disk.content("checkpoint").is_some() {
             host.run.print_event(format_args!("the checkpoint is lost"));
@@ -143,7 +143,7 @@ impl Host<'_> {
         self.run.history.check_recovered_state(&recovered);
         self.make_durable();
         // The model discards a snapshot that the previous process saved without using it, as the new process does.
-        self.run.history.model.take_saved();
+        self.run.history.model.take_saved_snapshot();
         self.run.marks.add_if(Mark::StartedWithDamage, recovered.logs.damage().is_some());
         Some(store)
     }
@@ -232,7 +232,7 @@ impl Host<'_> {
     /// Reads random ranges of each partition, and compares them with the model.
     fn read_records(&mut self, store: &mut Store) {
         for _ in 0..8 {
-            if let Err(error) = self.run.history.model.try_records(store) {
+            if let Err(error) = self.run.history.model.try_check_records(store) {
                 self.faults.assert_explains(&error, Severity::FailsReads);
             }
         }
@@ -292,7 +292,7 @@ impl Host<'_> {
             );
             // The snapshot in use is saved again. It replaces any newer one that was saved but is not in use yet.
             let model = &mut self.run.history.model;
-            model.take_saved();
+            model.take_saved_snapshot();
             store.save(model.durable.snapshot.as_ref().expect("the node is a member"))?;
         }
         if report.wants_snapshot {

@@ -27,7 +27,7 @@ use super::rows::{EMPTY_CHAIN, random_command};
 use crate::components::MarkCounts;
 use crate::components::driver::{Driver, Processes, Work, recipient, three_node_ids};
 use crate::kit::runtime::choice::{below, pick};
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 /// Seconds after the last fault within which all nodes must serve a new write.
 const CONVERGENCE_TIMEOUT_SECONDS: u64 = 200;
@@ -239,7 +239,7 @@ impl Cluster {
             let LentCluster { cluster, violation } = &mut *lock(&shared_with_job);
             cluster.print_event(format_args!("a read of node {id} takes {step_count} steps"));
             // A violation must not unwind through the job, because the node would treat it as a panic of its database.
-            let steps_result = caught(|| {
+            let steps_result = catch_panic(|| {
                 for _ in 0..step_count {
                     step(cluster);
                 }

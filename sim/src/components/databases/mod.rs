@@ -35,7 +35,7 @@ use self::cluster::Cluster;
 use self::marks::Mark;
 use super::Outcome;
 use crate::kit::runtime::choice::pick;
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 const STEP_COUNT: usize = 60;
 
@@ -51,7 +51,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     }
     let _knobs_guard = Knobs::from_iter(knobs).enter();
     let mut cluster = Cluster::new(rng, verbose);
-    let result = caught(|| {
+    let result = catch_panic(|| {
         cluster.bootstrap();
         cluster.step_during_read = Some(faults::run_step);
         for _ in 0..STEP_COUNT {

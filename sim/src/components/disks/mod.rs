@@ -19,12 +19,12 @@ use rivven_cluster::rng::Seed;
 use self::cluster::Cluster;
 use self::marks::Mark;
 use super::Outcome;
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 /// Runs one seed. With `verbose`, it prints the events of the run.
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut cluster = Cluster::new(Seed::new(seed).stream("disks", 0), verbose);
-    let result = caught(|| operator::operate(&mut cluster));
+    let result = catch_panic(|| operator::operate(&mut cluster));
     Outcome { trace: 0, marks: cluster.checker.marks.including(Mark::ALL), violation: result.err() }
 }

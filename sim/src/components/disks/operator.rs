@@ -20,7 +20,7 @@ use rivven_cluster::session::Proposal;
 use super::cluster::{Cluster, Link, REPLACE_AFTER, SEGMENT_BYTES};
 use super::marks::Mark;
 use super::rules::replicas_before_move;
-use crate::cluster::checkers::placement::misplacement;
+use crate::cluster::checkers::placement::describe_misplaced_partition;
 use crate::cluster::workload::admin;
 use crate::components::driver::Driver as _;
 use crate::kit::runtime::choice::{below, pick};
@@ -200,7 +200,7 @@ fn toggle_draining(cluster: &mut Cluster, node: NodeId) {
 fn rebalance_or_delete(cluster: &mut Cluster) {
     let command = if cluster.rng.chance(1, 2) {
         // There is no plan if the cluster is balanced.
-        admin::plan(cluster.metadata())
+        admin::plan_rebalance(cluster.metadata())
     } else {
         random_topic(cluster).map(|topic| Command::DeleteTopic { topic })
     };
@@ -294,7 +294,8 @@ fn settle(cluster: &mut Cluster) {
     }
     // A settled cluster can have a misplaced partition only because no disk has space for it.
     let has_unlimited_space = |_partition, _node| true;
-    let lacks_space_for_placement = misplacement(cluster.metadata(), &has_unlimited_space).is_some();
+    let lacks_space_for_placement =
+        describe_misplaced_partition(cluster.metadata(), &has_unlimited_space).is_some();
     cluster.checker.marks.add_if(Mark::LeftShort, lacks_space_for_placement);
     check_records(cluster);
 }
@@ -320,7 +321,7 @@ fn describe_unfinished_work(cluster: &Cluster) -> Option<String> {
             return Some(format!("partition {id} is not in sync, or still moves: {partition:?}"));
         }
     }
-    misplacement(metadata, &|id, node| has_space(cluster, id, node))
+    describe_misplaced_partition(metadata, &|id, node| has_space(cluster, id, node))
 }
 
 /// Returns whether a partition clearly fits on a node beside the node's other partitions, with a margin of 50%.

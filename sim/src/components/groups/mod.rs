@@ -38,7 +38,7 @@ use super::MarkCounts;
 pub use super::Outcome;
 use crate::cluster::observe::coverage::marks;
 use crate::kit::runtime::event_queue::Queue;
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 /// Time after which no more faults are injected.
 const FAULTS_END_MILLIS: u64 = 6000;
@@ -84,7 +84,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
         repeatable_records: BTreeSet::new(),
         marks: MarkCounts::default(),
     };
-    let violation = caught(|| world.run()).err();
+    let violation = catch_panic(|| world.run()).err();
     Outcome { marks: world.marks.including(Mark::ALL), violation, ..Outcome::default() }
 }
 

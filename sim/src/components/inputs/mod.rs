@@ -20,7 +20,7 @@ use rivven_cluster::rng::{Seed, Stream};
 
 use self::marks::Mark;
 use super::{MarkCounts, Outcome};
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 struct Check {
     /// Also the name of the check's random stream.
@@ -46,7 +46,7 @@ const CHECKS: [Check; 10] = [
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut marks = MarkCounts::default().including(Mark::ALL);
-    let result = caught(|| {
+    let result = catch_panic(|| {
         for Check { name, cases_per_seed, run_case } in CHECKS {
             if verbose {
                 println!("checking {name}");

@@ -55,7 +55,7 @@ use self::cluster::{
 };
 use super::Outcome;
 use super::wire::{Wire, run_paused};
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 /// Bytes of the records that a producer has in flight.
 const IN_FLIGHT_BYTES: u64 = 24 * 1024 * 1024;
@@ -101,7 +101,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let seed = Seed::new(seed);
     // This limit is generous, and only ends a run that hangs.
     let time_limit = case.transmission_time(case.payload_bytes()) * 5 + Duration::from_secs(300);
-    let result = caught(|| run_paused(seed, async { timeout(time_limit, run(case, seed)).await }));
+    let result = catch_panic(|| run_paused(seed, async { timeout(time_limit, run(case, seed)).await }));
     let is_ok = matches!(&result, Ok(Ok(measurement)) if measurement.meets_limits(case));
     let summary = match result {
         Ok(Ok(measurement)) => measurement.to_string(),

@@ -20,7 +20,7 @@ use rivven_cluster::session::Proposal;
 use self::world::{SYNC_TIME, World};
 use super::driver::Driver as _;
 use super::{MarkCounts, Outcome};
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -57,7 +57,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     }
     // Reset the thread's counter of effort, because an earlier run may have ended in the middle of a turn.
     _ = rivven_cluster::effort::take();
-    let violation = caught(|| scenario(&mut World::start(rng, limits))).err();
+    let violation = catch_panic(|| scenario(&mut World::start(rng, limits))).err();
     let mut marks = MarkCounts::default();
     marks.add(mark, 1);
     Outcome { marks, violation, ..Outcome::default() }

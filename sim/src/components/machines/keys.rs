@@ -15,7 +15,7 @@ use rivven_cluster::state_machine::Context;
 use rivven_cluster::wire::codec;
 
 use super::marks::Mark;
-use crate::cluster::checkers::transactions::{Applied, Model, matches_model};
+use crate::cluster::checkers::transactions::{CommandContext, Model, matches_model};
 use crate::components::MarkCounts;
 use crate::kit::runtime::choice::{below, pick};
 
@@ -102,12 +102,13 @@ impl KeyValueChecker {
 
     /// Returns the index of the first transaction, with which the store's history begins.
     fn history_start(&self) -> Option<LogIndex> {
-        self.model.first.map(|first_transaction| first_transaction.at)
+        self.model.first_transaction.map(|first_transaction| first_transaction.at)
     }
 
     /// Applies a command to the model, and compares the result with the store's answer.
     pub(super) fn check_command(&mut self, context: &Context, command: &[u8], answer: &[u8]) {
-        let log_entry = Applied { at: context.index, session: context.session, level: context.feature_level };
+        let log_entry =
+            CommandContext { at: context.index, session: context.session, level: context.feature_level };
         if let Ok(put @ Command::Put { .. }) = codec::decode(command) {
             assert_eq!(Answer::decode(answer), Ok(Answer::Stored));
             self.model.execute(log_entry, put);

@@ -19,13 +19,13 @@ use rivven_cluster::rng::Seed;
 use self::marks::Mark;
 use self::world::World;
 use super::Outcome;
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 /// Runs one seed. With `verbose`, it prints the events of the run.
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut world = World::new(Seed::new(seed).stream("machines", 0), verbose);
-    let violation = caught(|| {
+    let violation = catch_panic(|| {
         world.run();
         snapshots::check(&mut Seed::new(seed).stream("typed snapshots", 0), &mut world.marks);
     });

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::marks::Mark;
 use crate::components::MarkCounts;
 use crate::kit::runtime::choice::pick;
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 // Each version of the state machine has its own encoding. The custom one is CBOR followed by a zero byte.
 const BINCODE_VERSION: u16 = 1;
@@ -92,7 +92,7 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     };
     let mut machine = Typed::new(sample.clone());
     for version in [BINCODE_VERSION, CBOR_VERSION, CUSTOM_VERSION] {
-        let save_result = caught(|| sample.save(version));
+        let save_result = catch_panic(|| sample.save(version));
         let uses_cbor = version != BINCODE_VERSION;
         let is_ambiguous = uses_cbor && sample.nested == Some(None);
         assert_eq!(save_result.is_err(), is_ambiguous, "saving {sample:?} in version {version}");

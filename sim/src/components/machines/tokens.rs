@@ -12,7 +12,7 @@ use rivven_cluster::session::Sessions;
 use rivven_cluster::state_machine::RulesInForce;
 use rivven_cluster::wire::codec;
 
-use crate::cluster::checkers::model::tokens::{Change, DAY, Enrollment, JoiningNode, id_of};
+use crate::cluster::checkers::model::tokens::{Change, DAY, Enrollment, JoiningNode, public_id_of};
 use crate::kit::runtime::choice::{below, pick};
 
 /// Fingerprint of the certificate authority in each token. Its value does not matter.
@@ -84,7 +84,7 @@ fn random_change_among(model: &Enrollment, rng: &mut Stream, kinds: &[ChangeKind
         ChangeKind::RevokeToken => {
             // The token's public ID is empty, correct or too long.
             let repetitions = below(rng, 3);
-            Change::Revoke(id_of(&token_key).repeat(repetitions))
+            Change::Revoke(public_id_of(&token_key).repeat(repetitions))
         }
         ChangeKind::StoreCertificate => Change::Certify(any_node_id, vec![random_byte]),
         ChangeKind::CloseAdmission => Change::Close(any_node_id),

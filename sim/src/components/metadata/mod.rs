@@ -24,7 +24,7 @@ use self::log::Log;
 use self::marks::Mark;
 use self::world::World;
 use super::Outcome;
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 /// Maximum number of commands that are generated from one fuzzer input.
 const COMMANDS_MAX: usize = 500;
@@ -33,7 +33,7 @@ const COMMANDS_MAX: usize = 500;
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut world = World::new(Seed::new(seed).stream("metadata", 0), verbose);
-    let violation = caught(|| world.run()).err();
+    let violation = catch_panic(|| world.run()).err();
     Outcome { marks: world.marks.including(Mark::ALL), violation, ..Outcome::default() }
 }
 

@@ -24,7 +24,7 @@ use self::run::Run;
 use self::settings::Settings;
 use self::world::World;
 use super::Outcome;
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 /// Maximum number of steps that are generated from one fuzzer input.
 const STEPS_MAX: usize = 500;
@@ -41,7 +41,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     if verbose {
         println!("{settings:?}, bits flip: {corrupts_messages}");
     }
-    let result = caught(|| {
+    let result = catch_panic(|| {
         let mut world = World::new(rng, settings, corrupts_messages);
         world.checker.verbose = verbose;
         Run::new(&mut world).execute();

@@ -8,7 +8,7 @@ mod planner;
 use rivven_cluster::rng::Seed;
 
 use super::{MarkCounts, Outcome};
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 /// Runs one seed. With `verbose`, prints the generated input.
 #[must_use]
@@ -21,7 +21,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
         println!("plan {placements:?}\non {nodes:?}");
     }
     let mut marks = MarkCounts::default();
-    let result = caught(|| {
+    let result = catch_panic(|| {
         let changed_partition_count = planner::check_plan(&nodes, placements.clone());
         marks.add_if("a plan changed a partition", changed_partition_count > 0);
         planner::check_rejection(&mut rng, nodes, placements);

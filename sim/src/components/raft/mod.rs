@@ -23,7 +23,7 @@ use self::marks::Mark;
 use self::settings::Settings;
 use super::Outcome;
 use crate::cluster::world::identities::node_id;
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 /// Number of steps of a seed, and maximum number of steps that are generated from one fuzzer input.
 const STEP_COUNT: usize = 2000;
@@ -33,7 +33,7 @@ const TAPE_BYTES_PER_STEP: usize = 2;
 /// Runs one seed. With `verbose`, prints the inputs and outputs of each member.
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
-    caught(|| run(seed, verbose))
+    catch_panic(|| run(seed, verbose))
         .unwrap_or_else(|violation| Outcome { violation: Some(violation), ..Outcome::default() })
 }
 

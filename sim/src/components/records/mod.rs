@@ -36,7 +36,7 @@ use self::log::{Log, RETENTION_SECONDS, RETRY_WINDOW};
 use super::{MarkCounts, Outcome};
 use crate::cluster::observe::coverage::marks;
 use crate::kit::runtime::choice;
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 const NODE_UNDER_TEST: NodeId = NodeId::new(1).expect("it is not zero");
 const PEER: NodeId = NodeId::new(2).expect("it is not zero");
@@ -66,7 +66,7 @@ marks! {
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut world = World::new(Seed::new(seed).stream("records", 0), verbose);
-    let violation = caught(|| world.run()).err();
+    let violation = catch_panic(|| world.run()).err();
     Outcome { marks: world.marks.including(Mark::ALL), violation, ..Outcome::default() }
 }
 

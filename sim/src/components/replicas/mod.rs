@@ -28,7 +28,7 @@ use rivven_cluster::rng::Seed;
 use self::marks::Mark;
 use self::world::World;
 pub use super::{MarkCounts, Outcome};
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 /// Maximum number of steps that are generated from one fuzzer input.
 const TAPE_STEPS_MAX: u64 = 2000;
@@ -55,7 +55,7 @@ pub fn play_tape(tape: &[u8]) -> Outcome {
 
 fn run(mut world: World, step_count: u64) -> Outcome {
     let mut current_step = 0;
-    let result = caught(|| {
+    let result = catch_panic(|| {
         for step in 0..step_count {
             current_step = step;
             world.print_event(|| format!("step {step}"));

@@ -11,7 +11,7 @@ use rivven_cluster::partition::replica::io::Acks;
 
 use super::world::{EMPTY_LOG_END, Packet, SETTINGS, World};
 use crate::components::shared::Shared;
-use crate::kit::search::explore::{Fingerprint, SmallWorld};
+use crate::kit::search::explore::{FingerprintHasher, SmallWorld};
 
 /// Limits on how often each kind of event may happen.
 #[derive(Clone, Copy, Debug, Default, Hash)]
@@ -179,7 +179,7 @@ impl SmallWorld for Small {
         events
     }
 
-    fn happen(&mut self, event: &Event) {
+    fn handle_event(&mut self, event: &Event) {
         let world = &mut self.world;
         let remaining = &mut self.remaining;
         match *event {
@@ -229,7 +229,7 @@ impl SmallWorld for Small {
 
     fn fingerprint(&self) -> u64 {
         let world = &self.world;
-        let mut hasher = Fingerprint::default();
+        let mut hasher = FingerprintHasher::default();
         (self.remaining, world.now, world.partition_metadata()).hash(&mut hasher);
         for host in &world.hosts {
             host.hash(&mut hasher);

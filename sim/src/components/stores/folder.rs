@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::cluster::storage::busy_disk::DiskFaults;
 use crate::cluster::storage::folder::{SimFile, SimFolder};
-use crate::kit::faults::Cut;
+use crate::kit::faults::CrashMode;
 use crate::kit::runtime::turns::Turns;
 
 /// The faults that are scheduled for a process.
@@ -20,7 +20,7 @@ pub(super) struct ProcessFaults {
     /// Number of file system calls until the process crashes.
     pub(super) calls_until_crash: u64,
     /// Whether the process is killed or the power fails, and which unsynced writes survive.
-    pub(super) crash_mode: Cut,
+    pub(super) crash_mode: CrashMode,
     /// Number of file system calls after which the next sync fails; `None` if no failure is scheduled.
     pub(super) calls_until_sync_failure: Option<u64>,
     /// Whether the failed sync discards the dirty pages.
@@ -61,7 +61,7 @@ pub(super) struct TurnFile {
 impl TurnFolder {
     /// Lets other threads run, then traces a call and injects the faults that are due. The caller must hold no lock.
     fn begin_call(&self, description: &str) {
-        self.turns.pass();
+        self.turns.yield_now();
         self.begin_call_without_yielding(description);
     }
 
@@ -149,7 +149,7 @@ impl Folder for TurnFolder {
         self.stats.started_job_count.fetch_add(1, Ordering::Relaxed);
         self.stats.running_job_count.fetch_add(1, Ordering::Relaxed);
         let stats = Arc::clone(&self.stats);
-        self.turns.start(move || {
+        self.turns.spawn(move || {
             job();
             stats.running_job_count.fetch_sub(1, Ordering::Relaxed);
         });

@@ -26,8 +26,8 @@ use self::marks::Mark;
 use self::process::NodeSimulation;
 use super::MarkCounts;
 pub use super::Outcome;
-use crate::cluster::storage::suite::{RedbRig, survives_its_ends};
-use crate::kit::runtime::panics::caught;
+use crate::cluster::storage::suite::{RedbRig, check_writes_survive_restarts};
+use crate::kit::runtime::panics::catch_panic;
 
 /// One seed in this many tests redb.
 const REDB_ONE_IN: u64 = 8;
@@ -35,13 +35,13 @@ const REDB_ONE_IN: u64 = 8;
 /// Runs one seed, and prints what happens if `verbose` is set.
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     if seed.is_multiple_of(REDB_ONE_IN) {
-        let violation = caught(|| survives_its_ends::<RedbRig>(seed)).err();
+        let violation = catch_panic(|| check_writes_survive_restarts::<RedbRig>(seed)).err();
         // This test computes no trace, and counts no coverage marks.
         return Outcome { trace: 0, marks: MarkCounts::default(), violation };
     }
     let mut simulation = NodeSimulation::new(Seed::new(seed).child("threads of a store", 0), verbose);
     // Both a panic and a returned error are violations.
-    let violation = caught(|| simulation.run()).flatten().err();
+    let violation = catch_panic(|| simulation.run()).flatten().err();
     Outcome { trace: simulation.trace(), marks: simulation.marks.including(Mark::ALL), violation }
 }
 

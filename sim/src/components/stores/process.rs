@@ -14,10 +14,10 @@ use super::folder::{CallStats, ProcessFaults, TurnFolder};
 use super::marks::Mark;
 use crate::cluster::storage::busy_disk::DiskFaults;
 use crate::cluster::storage::folder::SimFolder;
-use crate::cluster::storage::resumed::with_batches;
-use crate::cluster::storage::suite::{Life, SEGMENT_BYTES, Step, owner};
+use crate::cluster::storage::resumed::with_batches_from_full_read;
+use crate::cluster::storage::suite::{SEGMENT_BYTES, Step, StoreModel, owner};
 use crate::components;
-use crate::kit::faults::Cut;
+use crate::kit::faults::CrashMode;
 use crate::kit::runtime::choice::pick;
 use crate::kit::runtime::turns::Turns;
 
@@ -32,7 +32,7 @@ pub(super) struct NodeSimulation {
     rng: Stream,
     disk: SimFolder,
     /// Generates the operations of the node, and knows what is durable.
-    model: Life,
+    model: StoreModel,
     /// The write that was in progress when the last process ended, if any. It may be on the disk or not.
     unacknowledged_step: Option<Step>,
     stats: Arc<CallStats>,
@@ -69,7 +69,7 @@ impl NodeSimulation {
             seed,
             rng: seed.stream("processes", 0),
             disk: SimFolder::default(),
-            model: Life::of(seed.stream("operations", 0)),
+            model: StoreModel::with_rng(seed.stream("operations", 0)),
             unacknowledged_step: None,
             stats: Arc::default(),
             verbose,
@@ -102,7 +102,10 @@ impl NodeSimulation {
         let calls_max = 1 << rng.between(3, 12);
         let faults = ProcessFaults {
             calls_until_crash: rng.between(1, calls_max + 1),
-            crash_mode: *pick(rng, &[Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered]),
+            crash_mode: *pick(
+                rng,
+                &[CrashMode::Killed, CrashMode::Lost, CrashMode::Torn, CrashMode::Reordered],
+            ),
             calls_until_sync_failure: rng.chance(1, 4).then(|| rng.between(1, 400)),
             failed_sync_drops_pages: rng.chance(1, 2),
             rng: self.seed.stream("fate", process_number),
@@ -130,14 +133,14 @@ impl NodeSimulation {
                     return Err(format!("process {process_number} fails on a sound disk: {error}"));
                 }
                 // A process halts after a failed sync.
-                folder.inner.cut(Cut::Killed, &mut self.rng);
+                folder.inner.cut(CrashMode::Killed, &mut self.rng);
             }
             // The process has finished, or an injected crash explains its error.
             Ok(()) | Err(ProcessError::Store(_) | ProcessError::Ended) => {}
         }
         folder.turns.wait_for_all();
         self.disk.settle();
-        match folder.turns.panic() {
+        match folder.turns.first_panic() {
             Some(message) => Err(message),
             None => Ok(()),
         }
@@ -167,7 +170,7 @@ impl NodeSimulation {
             );
             if !folder.has_process_ended() {
                 // The process halts, and the other threads end with it.
-                folder.inner.cut(Cut::Killed, &mut self.rng);
+                folder.inner.cut(CrashMode::Killed, &mut self.rng);
             }
         } else {
             store.finish()?;
@@ -180,20 +183,20 @@ impl NodeSimulation {
 
     /// Checks that a store that was just opened holds what the model expects.
     fn check_recovered_state(&mut self, store: &mut impl Storage) -> Result<(), ProcessError> {
-        let recovered = with_batches(store.recover()?, self.disk.attach(), &owner())?;
+        let recovered = with_batches_from_full_read(store.recover()?, self.disk.attach(), &owner())?;
         if let Some(unacknowledged_step) = self.unacknowledged_step.take() {
             if recovered == self.model.durable {
                 self.marks.add(Mark::Lost, 1);
             } else {
                 // The only valid reason for a difference is that the unacknowledged write has reached the disk.
-                self.model.done(&unacknowledged_step);
+                self.model.apply(&unacknowledged_step);
                 self.marks.add(Mark::Kept, 1);
             }
         }
         if recovered != self.model.durable {
             return Err(ProcessError::Violation(describe_difference(&recovered, &self.model.durable)));
         }
-        self.model.try_records(store)?;
+        self.model.try_check_records(store)?;
         Ok(())
     }
 
@@ -201,7 +204,7 @@ impl NodeSimulation {
     fn run_operations(&mut self, process: &mut Process) -> Result<(), ProcessError> {
         for _ in 0..self.rng.between(20, 120) {
             self.poll_pending_save(process)?;
-            match self.model.step() {
+            match self.model.next_step() {
                 Step::Save(_) => self.start_save(process),
                 Step::Write(batch) => self.write(process, batch)?,
             }
@@ -211,7 +214,7 @@ impl NodeSimulation {
                 self.marks.add_if(Mark::TidiedDuringASave, process.pending_save.is_some());
             }
             if self.rng.chance(1, 8) {
-                self.model.try_records(&mut process.store)?;
+                self.model.try_check_records(&mut process.store)?;
             }
         }
         if let Some(pending_save) = &process.pending_save {
@@ -232,7 +235,7 @@ impl NodeSimulation {
             };
         }
         self.disk.settle();
-        self.model.done(&step);
+        self.model.apply(&step);
         self.marks.add_if(Mark::WrittenDuringASave, process.pending_save.is_some());
         Ok(())
     }
@@ -240,13 +243,13 @@ impl NodeSimulation {
     /// Starts to save the snapshot that the node wants to save, unless a save is in progress.
     fn start_save(&mut self, process: &mut Process) {
         // The snapshot is taken from the model even if it is not saved, so that no batch refers to it.
-        let snapshot = self.model.take_saved();
+        let snapshot = self.model.take_saved_snapshot();
         let Some(mut saver) = process.saver.take() else { return };
         let Some(snapshot) = snapshot else { return };
         let outcome = Arc::new(Mutex::new(None));
         process.pending_save =
             Some(PendingSave { snapshot: snapshot.clone(), outcome: Arc::clone(&outcome) });
-        process.folder.turns.start(move || {
+        process.folder.turns.spawn(move || {
             let result = saver.save(&snapshot);
             *lock(&outcome) = Some(SaveOutcome { result, saver });
         });
@@ -265,7 +268,7 @@ impl NodeSimulation {
             return Err(ProcessError::Ended);
         }
         self.disk.settle();
-        self.model.give_saved(pending_save.snapshot);
+        self.model.register_saved_snapshot(pending_save.snapshot);
         Ok(())
     }
 }

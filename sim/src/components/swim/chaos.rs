@@ -29,7 +29,7 @@ use super::world::{
 use super::{fleet, over_quic, solo};
 pub use crate::components::Outcome;
 use crate::kit::runtime::choice::{below, pick};
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 /// Duration of the faults.
 const FAULT_DURATION: Duration = Duration::from_secs(60);
@@ -146,7 +146,7 @@ pub fn play_tape(input: &[u8]) -> Outcome {
 
 /// Returns the violation that a run found, or the message of its panic.
 fn catch_violation(run_world: impl FnOnce() -> Option<String>) -> Option<String> {
-    match caught(run_world) {
+    match catch_panic(run_world) {
         Ok(violation) => violation,
         Err(panic_message) => Some(panic_message),
     }
@@ -167,12 +167,12 @@ fn run_with_faults(mut rng: Stream, seed: u64, trace: &mut u64) -> Option<String
 /// Starts the members on a network that loses datagrams in half of the runs, and corrupts them in a quarter.
 fn start_world(member_count: u64, rng: &mut Stream, seed: u64) -> World {
     let setting = Setting {
-        is_warm: rng.chance(1, 2),
+        starts_converged: rng.chance(1, 2),
         loss_ppm: if rng.chance(1, 2) { rng.below(300_000) } else { 0 },
         ..Setting::new(to_usize(member_count), seed)
     };
     let mut world = World::new(setting);
-    world.is_checked = true;
+    world.checks_each_step = true;
     world.corruption_ppm = if rng.chance(1, 4) { 20_000 } else { 0 };
     world.event_filter = is_id_conflict;
     world
@@ -206,7 +206,7 @@ fn run_with_clone(seed: u64, trace: &mut u64) -> Option<String> {
     let loss_ppm = if rng.chance(1, 2) { rng.below(100_000) } else { 0 };
     let setting = Setting::new(to_usize(member_count), seed);
     let mut world = World::new(Setting { loss_ppm, ..setting });
-    world.is_checked = true;
+    world.checks_each_step = true;
     world.event_filter = is_id_conflict;
     world.run_for(Duration::from_millis(rng.between(2000, 4000)));
     let original = to_usize(rng.below(member_count));
@@ -254,7 +254,7 @@ fn run_with_partition(seed: u64, trace: &mut u64) -> Option<String> {
     let member_count = to_usize(rng.between(30, 60));
     let is_long = seed.is_multiple_of(32);
     let mut world = World::new(Setting::new(member_count, seed));
-    world.is_checked = true;
+    world.checks_each_step = true;
     world.run_for(Duration::from_millis(rng.between(2000, 4000)));
     world.split(member_count / 2);
     if is_long {
@@ -263,7 +263,7 @@ fn run_with_partition(seed: u64, trace: &mut u64) -> Option<String> {
     // From here on, each death is a violation.
     world.event_filter = is_death;
     world.run_for(Duration::from_millis(rng.between(4000, 34_000)));
-    world.reunite();
+    world.heal_partition();
     let time_to_agree = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, agrees_without_suspects);
     *trace = world.trace();
     if let Some(death) = world.reported_events.first() {
@@ -302,7 +302,7 @@ fn inject_fault(world: &mut World, rng: &mut Stream) {
                 world.set_side(other_slot, side);
             }
         }
-        Fault::HealPartition => world.reunite(),
+        Fault::HealPartition => world.heal_partition(),
         Fault::Join => {
             world.join();
         }
@@ -315,7 +315,7 @@ fn inject_fault(world: &mut World, rng: &mut Stream) {
         Fault::SwapAddresses => {
             let next_slot = (slot + 1) % slot_count;
             if world.swim(next_slot).is_some() {
-                world.swap(slot, next_slot);
+                world.swap_addresses(slot, next_slot);
             }
         }
         Fault::RejoinWithClockLag => {
@@ -332,7 +332,7 @@ fn inject_fault(world: &mut World, rng: &mut Stream) {
 fn end_faults(world: &mut World) {
     world.set_loss_ppm(0);
     world.corruption_ppm = 0;
-    world.reunite();
+    world.heal_partition();
     // This outlasts the longest pause, which is 20 s.
     world.run_for(Duration::from_secs(25));
     for slot in 0..world.slot_count() {

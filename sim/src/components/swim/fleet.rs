@@ -51,21 +51,24 @@ pub fn start_partitioned(seed: u64, trace: &mut u64) -> Option<String> {
     let ipv6_addresses =
         (0..ipv6_address_count).map(|bits| SocketAddr::from((Ipv6Addr::from_bits(bits), PORT)));
     let dns_record_for = |slots: Range<usize>| ipv6_addresses.clone().chain(slots.map(address_of)).collect();
-    let mut world =
-        World::new(Setting { is_warm: false, seeds: seed_names, ..Setting::new(member_count, seed) });
-    world.is_checked = true;
+    let mut world = World::new(Setting {
+        starts_converged: false,
+        seeds: seed_names,
+        ..Setting::new(member_count, seed)
+    });
+    world.checks_each_step = true;
     let lists_only_own_group = rng.chance(1, 2);
     for slot in 0..member_count {
         let group = slot / group_size;
         world.set_side(slot, u8::try_from(group).expect("a few"));
         let listed_slots =
             if lists_only_own_group { group * group_size..(group + 1) * group_size } else { 0..member_count };
-        world.set_addresses(slot, &dns_name, dns_record_for(listed_slots));
+        world.set_dns_record(slot, &dns_name, dns_record_for(listed_slots));
     }
     world.run_for(Duration::from_secs(rng.between(10, 60)));
-    world.reunite();
+    world.heal_partition();
     for slot in 0..member_count {
-        world.set_addresses(slot, &dns_name, dns_record_for(0..member_count));
+        world.set_dns_record(slot, &dns_name, dns_record_for(0..member_count));
     }
     let time_to_merge = world.run_until_done(CHECK_INTERVAL, MERGE_TIMEOUT, agrees_on_membership);
     *trace = world.trace();
@@ -85,8 +88,8 @@ pub fn crash_majority(seed: u64, trace: &mut u64) -> Option<String> {
     let drawn_loss_ppm = rng.below(50_000);
     let loss_ppm = if is_lossy { drawn_loss_ppm } else { 0 };
     let zone_count = between(&mut rng, 1, 3);
-    let mut world = World::new(Setting { loss_ppm, zones: zone_count, ..Setting::new(member_count, seed) });
-    world.is_checked = true;
+    let mut world = World::new(Setting { loss_ppm, zone_count, ..Setting::new(member_count, seed) });
+    world.checks_each_step = true;
     world.event_filter = is_death;
     world.run_for(Duration::from_millis(rng.between(2000, 4000)));
     for slot in survivor_count..member_count {
@@ -115,7 +118,7 @@ pub fn isolate_member(seed: u64, trace: &mut u64) -> Option<String> {
     // The result is always 1. The draw stays, because the later draws of each seed depend on it.
     let isolated_count = between(&mut rng, 1, 2);
     let mut world = World::new(Setting::new(member_count, seed));
-    world.is_checked = true;
+    world.checks_each_step = true;
     world.event_filter = |event| matches!(event, Event::Suspected(_) | Event::Dead(_));
     world.run_for(Duration::from_millis(rng.between(2000, 4000)));
     let suspicion_timeout_max = longest_suspicion_timeout(member_count);
@@ -133,7 +136,7 @@ pub fn isolate_member(seed: u64, trace: &mut u64) -> Option<String> {
             "{suspicion_count} suspects after {failed_probe_count} failed probes in {isolation_time:?}"
         ));
     }
-    world.reunite();
+    world.heal_partition();
     world.run_for(suspicion_timeout_max);
     *trace = world.trace();
     if let Some(death) = world.deaths(isolated_count..).next() {
@@ -157,7 +160,7 @@ pub fn update_metadata(seed: u64, trace: &mut u64) -> Option<String> {
     // With a long latency, an owner changes its metadata while answers are in flight.
     let latency = Duration::from_millis(1)..Duration::from_millis(rng.between(2, 200));
     let mut world = World::new(Setting { latency, ..Setting::new(member_count, seed) });
-    world.is_checked = true;
+    world.checks_each_step = true;
     let has_restarts = rng.chance(1, 2);
     let mut last_read_rounds = SortedMap::new();
     for round in 1..=12_u8 {

@@ -24,7 +24,7 @@ use rivven_cluster::time::Instant;
 
 use super::world::{Claim, address_of, id_of, slot_of};
 use crate::components::shared::Shared;
-use crate::kit::search::explore::{Fingerprint, SmallWorld};
+use crate::kit::search::explore::{FingerprintHasher, SmallWorld};
 
 /// Number of members.
 const MEMBER_COUNT: usize = 3;
@@ -182,7 +182,7 @@ impl Small {
         small.remaining_budget.timers = budget.lost;
         for _ in 0..budget.lost {
             let first_member = 0;
-            small.happen(&Event::Timer(first_member));
+            small.handle_event(&Event::Timer(first_member));
             small.in_flight.clear();
         }
         small.remaining_budget.timers = budget.timers;
@@ -299,7 +299,7 @@ impl SmallWorld for Small {
         events
     }
 
-    fn happen(&mut self, event: &Event) {
+    fn handle_event(&mut self, event: &Event) {
         match *event {
             Event::Timer(slot) => {
                 self.remaining_budget.timers -= 1;
@@ -351,7 +351,7 @@ impl SmallWorld for Small {
     }
 
     fn fingerprint(&self) -> u64 {
-        let mut hasher = Fingerprint::default();
+        let mut hasher = FingerprintHasher::default();
         self.remaining_budget.hash(&mut hasher);
         for host in &self.hosts {
             host.hash(&mut hasher);

@@ -25,7 +25,7 @@ use super::world::{SEED_MEMBER_COUNT, Setting, World, id_of, is_death};
 
 /// One measured quantity, with the bound that it must meet for the measurement to pass.
 #[derive(Clone, Debug)]
-pub struct Gate {
+pub struct Comparison {
     /// Name of the quantity.
     pub name: String,
     /// Expected value or limit.
@@ -36,10 +36,10 @@ pub struct Gate {
     pub holds: bool,
 }
 
-impl Gate {
+impl Comparison {
     /// Requires the measured value to be within a relative tolerance of the expected value.
-    fn close_to(name: &str, expected: f64, tolerance: f64, measured: f64) -> Gate {
-        Gate {
+    fn close_to(name: &str, expected: f64, tolerance: f64, measured: f64) -> Comparison {
+        Comparison {
             name: name.to_owned(),
             expected: format!("{expected:.3} ± {:.0} %", tolerance * 100.0),
             measured: format!("{measured:.3}"),
@@ -48,8 +48,8 @@ impl Gate {
     }
 
     /// Requires a measured value that does not exceed a limit. `None` means that the awaited event never happened.
-    fn at_most(name: &str, limit: f64, unit: &str, measured: Option<f64>) -> Gate {
-        Gate {
+    fn at_most(name: &str, limit: f64, unit: &str, measured: Option<f64>) -> Comparison {
+        Comparison {
             name: name.to_owned(),
             expected: format!("at most {limit} {unit}"),
             measured: measured.map_or_else(|| "never".to_owned(), |value| format!("{value:.3} {unit}")),
@@ -58,13 +58,13 @@ impl Gate {
     }
 
     /// Requires something to have happened within a number of seconds.
-    fn within_seconds(name: &str, limit_seconds: f64, elapsed: Option<Duration>) -> Gate {
-        Gate::at_most(name, limit_seconds, "s", elapsed.map(|elapsed| elapsed.as_secs_f64()))
+    fn within_seconds(name: &str, limit_seconds: f64, elapsed: Option<Duration>) -> Comparison {
+        Comparison::at_most(name, limit_seconds, "s", elapsed.map(|elapsed| elapsed.as_secs_f64()))
     }
 
     /// Requires that no member was declared dead.
-    fn no_deaths(name: &str, death_count: u64) -> Gate {
-        Gate::at_most(name, 0.0, NO_UNIT, Some(to_f64(death_count)))
+    fn no_deaths(name: &str, death_count: u64) -> Comparison {
+        Comparison::at_most(name, 0.0, NO_UNIT, Some(to_f64(death_count)))
     }
 }
 
@@ -109,7 +109,7 @@ fn quantile(values: &[f64], share: f64) -> f64 {
 
 /// Measures the messages per member and period in a quiet cluster.
 #[must_use]
-pub fn quiet_load(member_count: usize, seed: u64) -> Gate {
+pub fn quiet_load(member_count: usize, seed: u64) -> Comparison {
     let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(WARM_UP);
     let datagrams_before = world.datagram_count;
@@ -119,7 +119,7 @@ pub fn quiet_load(member_count: usize, seed: u64) -> Gate {
         / to_f64(to_u64(member_count) * u64::from(period_count));
     let ping_and_ack = 2.0;
     let tolerance = 0.025;
-    Gate::close_to("messages a member and period", ping_and_ack, tolerance, sent_per_member_and_period)
+    Comparison::close_to("messages a member and period", ping_and_ack, tolerance, sent_per_member_and_period)
 }
 
 /// Checks that every running member considers exactly the running members alive.
@@ -150,7 +150,7 @@ pub fn is_dead_to_all(world: &World, slot: usize) -> bool {
 
 /// Measures how quickly `crash_count` crashes are detected. A hundredth of the members crashes at a time.
 #[must_use]
-pub fn detection(member_count: usize, crash_count: usize, seed: u64) -> Vec<Gate> {
+pub fn detection(member_count: usize, crash_count: usize, seed: u64) -> Vec<Comparison> {
     let crashes_per_run = (member_count / 100).max(1);
     let mut detection_rounds = Vec::new();
     let mut first_probe_waits = Vec::new();
@@ -199,9 +199,14 @@ pub fn detection(member_count: usize, crash_count: usize, seed: u64) -> Vec<Gate
     } else {
         (0.6 * three_standard_errors, three_standard_errors)
     };
-    let mut gates = vec![
-        Gate::close_to("first detection, rounds", expected_rounds, rounds_tolerance, mean(&detection_rounds)),
-        Gate::close_to(
+    let mut comparisons = vec![
+        Comparison::close_to(
+            "first detection, rounds",
+            expected_rounds,
+            rounds_tolerance,
+            mean(&detection_rounds),
+        ),
+        Comparison::close_to(
             "first probe of a crashed member, periods",
             other_member_count / (other_member_count + 1.0),
             waits_tolerance,
@@ -211,14 +216,14 @@ pub fn detection(member_count: usize, crash_count: usize, seed: u64) -> Vec<Gate
     if !full_detection_times.is_empty() {
         let p50 = quantile(&full_detection_times, 0.5);
         let p99 = quantile(&full_detection_times, 0.99);
-        gates.push(Gate {
+        comparisons.push(Comparison {
             name: "crash known to all, periods p50 / p99".to_owned(),
             expected: "(reported)".to_owned(),
             measured: format!("{p50:.1} / {p99:.1}"),
             holds: true,
         });
     }
-    gates
+    comparisons
 }
 
 /// Returns the maximum suspicion timeout of `Timing::LAN`: `α β max(1, log10 n)` periods (Lifeguard §4).
@@ -238,7 +243,7 @@ pub fn mass_failure_limit(member_count: usize) -> Duration {
 
 /// Measures the time until `survivor_count` members have declared all others dead, which crashed at once.
 #[must_use]
-pub fn mass_failure(member_count: usize, survivor_count: usize, seed: u64) -> Gate {
+pub fn mass_failure(member_count: usize, survivor_count: usize, seed: u64) -> Comparison {
     let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(WARM_UP);
     for slot in survivor_count..member_count {
@@ -249,12 +254,12 @@ pub fn mass_failure(member_count: usize, survivor_count: usize, seed: u64) -> Ga
     let elapsed = world.run_until_done(Duration::from_millis(500), limit * 4, is_done);
     let name =
         format!("crash of {} members known to all {survivor_count} survivors", member_count - survivor_count);
-    Gate::within_seconds(&name, to_f64(limit.as_secs()), elapsed)
+    Comparison::within_seconds(&name, to_f64(limit.as_secs()), elapsed)
 }
 
 /// Measures the time until 99.99 % of the members know that one member has changed its metadata.
 #[must_use]
-pub fn dissemination(member_count: usize, attempt_count: u64, seed: u64) -> Gate {
+pub fn dissemination(member_count: usize, attempt_count: u64, seed: u64) -> Comparison {
     let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(WARM_UP);
     let mut spread_times = Vec::new();
@@ -278,7 +283,12 @@ pub fn dissemination(member_count: usize, attempt_count: u64, seed: u64) -> Gate
     }
     let gossip_interval_seconds = 0.2;
     let limit_seconds = rumor_rounds(member_count) * gossip_interval_seconds;
-    Gate::at_most("news known to 99.99 %, median", limit_seconds, "s", Some(quantile(&spread_times, 0.5)))
+    Comparison::at_most(
+        "news known to 99.99 %, median",
+        limit_seconds,
+        "s",
+        Some(quantile(&spread_times, 0.5)),
+    )
 }
 
 /// Returns the rounds that a rumor needs to reach 99.99 % of n members.
@@ -297,12 +307,12 @@ fn rumor_rounds(member_count: usize) -> f64 {
 
 /// Measures how quickly two halves merge after a partition of `partition_seconds` seconds.
 #[must_use]
-pub fn merge(member_count: usize, partition_seconds: u64, seed: u64) -> Vec<Gate> {
+pub fn merge(member_count: usize, partition_seconds: u64, seed: u64) -> Vec<Comparison> {
     let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(WARM_UP);
     world.split(member_count / 2);
     world.run_for(Duration::from_secs(partition_seconds));
-    world.reunite();
+    world.heal_partition();
     world.event_filter = is_death;
     // The first member stands for all: it considers this many members dead when the partition heals.
     let declared_dead_count = world.running().next().map_or(0, |(_, swim)| member_count - swim.size());
@@ -323,8 +333,8 @@ pub fn merge(member_count: usize, partition_seconds: u64, seed: u64) -> Vec<Gate
         world.datagram_count - datagrams_before
     );
     vec![
-        Gate::within_seconds(&name, to_f64(limit_seconds), elapsed),
-        Gate::no_deaths(
+        Comparison::within_seconds(&name, to_f64(limit_seconds), elapsed),
+        Comparison::no_deaths(
             &format!("healthy members declared dead in the merge after {partition_seconds} s"),
             to_u64(death_count),
         ),
@@ -333,7 +343,7 @@ pub fn merge(member_count: usize, partition_seconds: u64, seed: u64) -> Vec<Gate
 
 /// Measures how quickly a new member that knows three addresses joins.
 #[must_use]
-pub fn join(member_count: usize, seed: u64) -> Vec<Gate> {
+pub fn join(member_count: usize, seed: u64) -> Vec<Comparison> {
     let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(WARM_UP);
     let joiner = world.join();
@@ -344,8 +354,8 @@ pub fn join(member_count: usize, seed: u64) -> Vec<Gate> {
         time_to_know_all.zip(time_to_agree).map(|(first_phase, second_phase)| first_phase + second_phase);
     let limit_seconds = if member_count <= 1000 { 3.0 } else { 10.0 };
     vec![
-        Gate::within_seconds("a newcomer knows all", limit_seconds, time_to_know_all),
-        Gate::within_seconds("and is known to all", limit_seconds, total_time),
+        Comparison::within_seconds("a newcomer knows all", limit_seconds, time_to_know_all),
+        Comparison::within_seconds("and is known to all", limit_seconds, total_time),
     ]
 }
 
@@ -353,7 +363,7 @@ pub fn join(member_count: usize, seed: u64) -> Vec<Gate> {
 ///
 /// `member_hours` is the length of the run in hours, multiplied by the number of members.
 #[must_use]
-pub fn false_deaths(member_count: usize, loss_percent: u64, member_hours: u64, seed: u64) -> Gate {
+pub fn false_deaths(member_count: usize, loss_percent: u64, member_hours: u64, seed: u64) -> Comparison {
     let setting = Setting { loss_ppm: loss_percent * PPM_PER_PERCENT, ..Setting::new(member_count, seed) };
     let mut world = World::new(setting);
     let seconds = member_hours * 3600 / to_u64(member_count);
@@ -361,12 +371,12 @@ pub fn false_deaths(member_count: usize, loss_percent: u64, member_hours: u64, s
     let death_count = sum_over_members(&world, |stats| stats.declared_dead);
     let rate_max = if loss_percent <= 10 { 0.0 } else { 0.05 };
     let name = format!("false deaths a member and hour at {loss_percent} % loss, {member_hours} h");
-    Gate::at_most(&name, rate_max, NO_UNIT, Some(to_f64(death_count) / to_f64(member_hours)))
+    Comparison::at_most(&name, rate_max, NO_UNIT, Some(to_f64(death_count) / to_f64(member_hours)))
 }
 
 /// Measures the share of probes that fail although their target is healthy, without the probe over a stream.
 #[must_use]
-pub fn false_suspicions(loss_percent: u64, failed_probes_min: u64, seed: u64) -> Gate {
+pub fn false_suspicions(loss_percent: u64, failed_probes_min: u64, seed: u64) -> Comparison {
     let caution = Caution { stream_ping: false, awareness: false, ..Caution::ALL };
     let setting = Setting { loss_ppm: loss_percent * PPM_PER_PERCENT, caution, ..Setting::new(100, seed) };
     let delivery_probability = 1.0 - to_f64(loss_percent) / 100.0;
@@ -382,7 +392,7 @@ pub fn false_suspicions(loss_percent: u64, failed_probes_min: u64, seed: u64) ->
     let failed_probe_count = sum_over_members(&world, |stats| stats.probes_failed);
     let measured_share = to_f64(failed_probe_count) / to_f64(sum_over_members(&world, |stats| stats.probes));
     let tolerance = 0.1;
-    Gate::close_to(
+    Comparison::close_to(
         &format!("probes that fail at {loss_percent} % loss, a thousand"),
         expected_share * 1e3,
         tolerance,
@@ -392,7 +402,7 @@ pub fn false_suspicions(loss_percent: u64, failed_probes_min: u64, seed: u64) ->
 
 /// Checks that a member that was paused for half a minute does not declare others dead.
 #[must_use]
-pub fn pause(member_count: usize, attempt_count: u64, seed: u64) -> Gate {
+pub fn pause(member_count: usize, attempt_count: u64, seed: u64) -> Comparison {
     let mut death_count = 0;
     for attempt in 0..attempt_count {
         let mut world = World::new(Setting::new(member_count, seed + attempt));
@@ -406,18 +416,18 @@ pub fn pause(member_count: usize, attempt_count: u64, seed: u64) -> Gate {
     }
     let name =
         format!("healthy members declared dead by one that was stopped for 30 s, {attempt_count} runs");
-    Gate::no_deaths(&name, death_count)
+    Comparison::no_deaths(&name, death_count)
 }
 
 /// Repeats Lifeguard's experiment: some of a hundred members are paused again and again. Compares the false deaths of
 /// healthy members with and without Lifeguard's extensions.
 #[must_use]
-pub fn lifeguard(seed: u64) -> Vec<Gate> {
+pub fn lifeguard(seed: u64) -> Vec<Comparison> {
     let deaths_without_lifeguard = false_deaths_with_slow_members(Caution::NONE, seed);
     let deaths_with_lifeguard = false_deaths_with_slow_members(Caution::ALL, seed);
     // The divisor is at least 1, because Lifeguard may prevent all false deaths.
     let factor = to_f64(deaths_without_lifeguard) / to_f64(deaths_with_lifeguard.max(1));
-    vec![Gate {
+    vec![Comparison {
         name: "false deaths of healthy members, plain SWIM against ours".to_owned(),
         expected: "at least 50 times fewer".to_owned(),
         measured: format!("{deaths_without_lifeguard} against {deaths_with_lifeguard}: {factor:.0} times"),
@@ -451,7 +461,7 @@ fn false_deaths_with_slow_members(caution: Caution, seed: u64) -> u64 {
 
 /// Measures how long the members need to agree again after churn, in which 5 % of them crash and restart per minute.
 #[must_use]
-pub fn churn(member_count: usize, minutes: u64, seed: u64) -> Vec<Gate> {
+pub fn churn(member_count: usize, minutes: u64, seed: u64) -> Vec<Comparison> {
     let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(WARM_UP);
     let crashes_per_minute = member_count / 20;
@@ -484,5 +494,5 @@ pub fn churn(member_count: usize, minutes: u64, seed: u64) -> Vec<Gate> {
             swim.members().filter(|member| member.state == State::Alive).count() == world.running().count()
         })
     });
-    vec![Gate::within_seconds("all agree after churn of 5 % a minute", 300.0, elapsed)]
+    vec![Comparison::within_seconds("all agree after churn of 5 % a minute", 300.0, elapsed)]
 }

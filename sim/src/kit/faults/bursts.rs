@@ -99,14 +99,14 @@ impl Plan {
         mut rng: Stream,
         is_allowed: impl Fn(FaultKind) -> bool,
     ) -> Vec<Window> {
-        let enabled_kinds = draw_enabled_kinds(&mut rng, &self.kinds(is_allowed));
+        let enabled_kinds = draw_enabled_kinds(&mut rng, &self.burst_kinds(is_allowed));
         self.add_bursts(&mut rng, &enabled_kinds, CLUSTER_GAP_MAX_MS);
         self.windows
     }
 
     /// Returns the kinds that can be part of a burst with this many nodes, and that `is_allowed` accepts.
     #[cfg(feature = "quic")]
-    pub(crate) fn kinds(&self, is_allowed: impl Fn(FaultKind) -> bool) -> Vec<FaultKind> {
+    pub(crate) fn burst_kinds(&self, is_allowed: impl Fn(FaultKind) -> bool) -> Vec<FaultKind> {
         let all_kinds = FaultKind::ALL.iter().copied();
         all_kinds
             .filter(|kind| {
@@ -141,7 +141,7 @@ impl Plan {
         let hits_several_nodes = self.node_count > 1 && rng.chance(1, 6);
         let victim_count = if hits_several_nodes { rng.between(2, self.node_count + 1) } else { 1 };
         for node in draw_nodes(rng, self.node_count, victim_count) {
-            let fault = self.draw(rng, kind, node);
+            let fault = self.draw_fault(rng, kind, node);
             let duration_ms = draw_duration_ms(rng, kind);
             // A fault ends with its burst, unless that would leave it less than the shortest duration.
             let latest_end_ms = burst_end_ms.max(begins_ms + DURATION_MIN_MS);
@@ -186,13 +186,13 @@ impl Plan {
         let id = to_u64(self.windows.len()) + 1;
         let window = Window { id, begins: interval_ms.start, ends: interval_ms.end, fault };
         let ends_too_late = window.ends >= self.faults_until_ms;
-        if ends_too_late || self.windows.iter().any(|planned| collide(planned, &window)) {
+        if ends_too_late || self.windows.iter().any(|planned| windows_conflict(planned, &window)) {
             return;
         }
         let extended_plan = self.windows.iter().chain([&window]);
-        let lost_voter_count = voters_taken(extended_plan.clone());
+        let lost_voter_count = lost_voter_count_max(extended_plan.clone());
         let remaining_voter_count = to_usize(self.initial_voter_count).saturating_sub(lost_voter_count);
-        if window.fault.kind().takes_a_voter() && remaining_voter_count < 2 {
+        if window.fault.kind().reduces_voter_count() && remaining_voter_count < 2 {
             return;
         }
         if damaged_nodes(extended_plan).len() > minority_size(self.initial_voter_count, lost_voter_count) {
@@ -203,7 +203,7 @@ impl Plan {
 
     /// Draws the parameters of a fault of this kind that hits `node`. See [`Fault`] for their units.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other kinds are operations, which no burst has")]
-    pub(crate) fn draw(&self, rng: &mut Stream, kind: FaultKind, node: u64) -> Fault {
+    pub(crate) fn draw_fault(&self, rng: &mut Stream, kind: FaultKind, node: u64) -> Fault {
         let node_count = self.node_count;
         // The other end, if the fault hits a path.
         let other_node = draw_other_node(rng, node, node_count);
@@ -293,17 +293,17 @@ pub(crate) fn minority_size(initial_voter_count: u64, lost_voter_count: usize) -
 }
 
 /// Returns the maximum number of voters that operators remove or demote in a plan. One `Demotion` demotes up to two.
-pub fn voters_taken<'a>(windows: impl IntoIterator<Item = &'a Window>) -> usize {
+pub fn lost_voter_count_max<'a>(windows: impl IntoIterator<Item = &'a Window>) -> usize {
     let kinds = windows.into_iter().map(|window| window.fault.kind());
     kinds
-        .filter(|kind| kind.takes_a_voter())
+        .filter(|kind| kind.reduces_voter_count())
         .map(|kind| if kind == FaultKind::Demotion { 2 } else { 1 })
         .sum()
 }
 
 /// Returns the nodes whose disks a plan wipes, rolls back or damages.
 pub fn damaged_nodes<'a>(windows: impl IntoIterator<Item = &'a Window>) -> BTreeSet<u64> {
-    let damaging_windows = windows.into_iter().filter(|window| window.fault.kind().damages());
+    let damaging_windows = windows.into_iter().filter(|window| window.fault.kind().destroys_durable_data());
     damaging_windows.filter_map(|window| window.fault.target()).collect()
 }
 
@@ -311,7 +311,7 @@ pub fn damaged_nodes<'a>(windows: impl IntoIterator<Item = &'a Window>) -> BTree
 ///
 /// They must not if both stop the same process, or if they have the same kind and the same [target](Fault::target).
 /// Faults that are at most [`SEPARATION_MS`] apart count as overlapping.
-pub(crate) fn collide(first: &Window, second: &Window) -> bool {
+pub(crate) fn windows_conflict(first: &Window, second: &Window) -> bool {
     let is_overlapping =
         first.ends + SEPARATION_MS >= second.begins && second.ends + SEPARATION_MS >= first.begins;
     let first_kind = first.fault.kind();
@@ -371,9 +371,9 @@ impl FaultKind {
             Forgery | HandOver => 2,
             // These also hit the messages between a single node and its clients.
             Loss | Duplication | Reordering | Delay | Corruption | Truncation | Isolation => 1,
-            _ if self.is_of_network() => 2,
+            _ if self.is_network_fault() => 2,
             // The other nodes must still be a majority.
-            _ if self.damages() || self.takes_a_voter() => 3,
+            _ if self.destroys_durable_data() || self.reduces_voter_count() => 3,
             _ => 1,
         }
     }

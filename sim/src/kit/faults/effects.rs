@@ -21,7 +21,7 @@ pub struct Effects {
 
 impl Effects {
     /// Records one effect of the fault with this ID and kind.
-    pub fn count(&mut self, fault_id: u64, kind: FaultKind) {
+    pub fn record(&mut self, fault_id: u64, kind: FaultKind) {
         *self.by_kind.entry(kind).or_default() += 1;
         self.effective.insert(fault_id);
     }
@@ -32,12 +32,12 @@ impl Effects {
     }
 
     /// Returns the number of distinct faults that had an effect.
-    pub fn effective(&self) -> u64 {
+    pub fn effective_fault_count(&self) -> u64 {
         to_u64(self.effective.len())
     }
 
     /// Returns whether the fault with this ID had an effect.
-    pub fn had(&self, fault_id: u64) -> bool {
+    pub fn had_effect(&self, fault_id: u64) -> bool {
         self.effective.contains(&fault_id)
     }
 

@@ -422,7 +422,7 @@ impl Fault {
     /// Returns `true` if all parameters are in range. Does not check that the nodes exist.
     #[must_use]
     #[expect(clippy::wildcard_enum_match_arm, reason = "the parameters of all other faults have no limits")]
-    pub fn has_sound_sizes(&self) -> bool {
+    pub fn has_valid_parameters(&self) -> bool {
         const DURATION_MAX_MS: u64 = 60 * 60 * 1000;
         // A drift of -1,000,000 ppm would stop the clock.
         const DRIFT_MAX_PPM: i64 = 900_000;
@@ -550,7 +550,7 @@ pub enum Substitute {
 
 /// The crash mode: how a process ends, and which of its unsynced writes survive.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Cut {
+pub enum CrashMode {
     /// Only the process ends. Its completed writes stay in the page cache, where a later power loss can destroy them.
     Killed,
     /// The power fails, and all unsynced writes are lost.

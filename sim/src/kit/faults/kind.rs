@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cut, Fault};
+use super::{CrashMode, Fault};
 
 /// Defines [`FaultKind`] with one variant for each variant of [`Fault`], from pairs of a variant and its name.
 macro_rules! kinds {
@@ -37,7 +37,7 @@ macro_rules! kinds {
 
 // The order matters, because some groups of kinds are selected by comparison.
 kinds! {
-    // Faults of the network: `is_of_network`.
+    // Faults of the network: `is_network_fault`.
     Loss "loss",
     Duplication "duplication",
     Reordering "reordering",
@@ -107,18 +107,18 @@ kinds! {
 
 impl FaultKind {
     /// Returns whether the fault hits individual disk blocks, and so needs a store that writes files.
-    pub fn needs_blocks(self) -> bool {
+    pub fn needs_disk_blocks(self) -> bool {
         use FaultKind::{BitRot, Misdirection, ReadErrors, ReorderedWrites, TornWrites};
         matches!(self, TornWrites | ReorderedWrites | ReadErrors | Misdirection | BitRot)
     }
 
     /// Returns whether the fault needs a store that keeps its log in segment files.
-    pub fn needs_segments(self) -> bool {
+    pub fn needs_segment_files(self) -> bool {
         matches!(self, FaultKind::DiskFills | FaultKind::Decay)
     }
 
     /// Returns whether a world can inject the fault. The pure world can inject all of them.
-    pub fn is_of(self, world: WorldKind) -> bool {
+    pub fn is_supported_in(self, world: WorldKind) -> bool {
         use FaultKind::{
             Ailment, Decay, DiskFills, Divergence, FailingRestore, Forgery, Misdelivery, Poison,
         };
@@ -156,7 +156,7 @@ impl FaultKind {
     }
 
     /// Returns whether the fault is a request of an operator to the cluster.
-    pub fn is_request(self) -> bool {
+    pub fn is_operator_request(self) -> bool {
         use FaultKind::{Demotion, HandOver, JointRemoval, Reassignments, Removal};
         matches!(self, Removal | Demotion | HandOver | JointRemoval | Reassignments)
     }
@@ -169,18 +169,18 @@ impl FaultKind {
     }
 
     /// Returns whether the fault hits only the network.
-    pub fn is_of_network(self) -> bool {
+    pub fn is_network_fault(self) -> bool {
         // The network faults are declared first.
         self < FaultKind::Forgery
     }
 
     /// Returns whether the fault reduces the number of voters, permanently or for some time.
-    pub fn takes_a_voter(self) -> bool {
+    pub fn reduces_voter_count(self) -> bool {
         matches!(self, FaultKind::Removal | FaultKind::Demotion)
     }
 
     /// Returns whether the fault destroys durable data, so that the node may be unable to serve even afterwards.
-    pub fn damages(self) -> bool {
+    pub fn destroys_durable_data(self) -> bool {
         use FaultKind::{BitRot, DiskWiped, Misdirection, OldDisk};
         matches!(self, DiskWiped | OldDisk | Misdirection | BitRot)
     }
@@ -226,14 +226,14 @@ impl fmt::Display for WorldKind {
 impl Fault {
     /// Returns which unsynced writes survive if this fault cuts the power. Except for two kinds of faults, none do.
     #[must_use]
-    pub fn power_cut(&self) -> Cut {
+    pub fn power_loss_mode(&self) -> CrashMode {
         let kind = self.kind();
         if kind == FaultKind::TornWrites {
-            Cut::Torn
+            CrashMode::Torn
         } else if kind == FaultKind::ReorderedWrites {
-            Cut::Reordered
+            CrashMode::Reordered
         } else {
-            Cut::Lost
+            CrashMode::Lost
         }
     }
 }

@@ -14,7 +14,7 @@ mod targeted;
 
 pub use self::bursts::bursts;
 pub use self::effects::Effects;
-pub use self::fault::{Ailment, Cut, Fault, NODES_MAX_LARGE, Substitute, Window};
+pub use self::fault::{Ailment, CrashMode, Fault, NODES_MAX_LARGE, Substitute, Window};
 pub use self::kind::{FaultKind, WorldKind};
-pub use self::network::{Damage, Fate, Host, NetworkFaults};
+pub use self::network::{Damage, Host, NetworkFaults, NetworkOutcome};
 pub use self::targeted::{Transition, Victim};

@@ -37,7 +37,7 @@ impl Host {
 
 /// What the network does with a message: it drops or delivers it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
-pub enum Fate {
+pub enum NetworkOutcome {
     /// A fault of this kind dropped it.
     Dropped(FaultKind),
     /// It arrives.
@@ -126,19 +126,19 @@ impl NetworkFaults {
 
     /// Delays each message from or to one host by this many more microseconds.
     #[must_use]
-    pub fn with_distant(mut self, host: Host, extra_delay_micros: u64) -> NetworkFaults {
+    pub fn with_distant_host(mut self, host: Host, extra_delay_micros: u64) -> NetworkFaults {
         self.distant_host = Some(DistantHost { host, extra_delay_micros });
         self
     }
 
     /// Replaces all random streams, but keeps the active faults.
-    pub fn redraw(&mut self, seed: Seed) {
+    pub fn reseed(&mut self, seed: Seed) {
         self.choices = Choices::new(seed);
     }
 
     /// Starts or ends a fault. Ignores faults that do not hit the network.
     pub fn set_active(&mut self, window: &Window, is_active: bool) {
-        if !window.fault.kind().is_of_network() {
+        if !window.fault.kind().is_network_fault() {
             return;
         }
         self.active.retain(|active| active.id != window.id);
@@ -154,14 +154,14 @@ impl NetworkFaults {
 
     /// Decides whether, when and how a message arrives that is sent at `now_ns`. Counts the `effects` of the faults.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a fault that does not hit this message lets it be")]
-    pub fn fate(
+    pub fn decide_outcome(
         &mut self,
         from: Host,
         to: Host,
         message_length: usize,
         now_ns: u64,
         effects: &mut Effects,
-    ) -> Fate {
+    ) -> NetworkOutcome {
         // Identifies the path in the keys of random streams.
         let path_key = from.0 * SENDER_KEY_FACTOR + to.0;
         let base_delay_micros = self.draw_base_delay_micros(from, to, path_key);
@@ -220,13 +220,13 @@ impl NetworkFaults {
                 _ => false,
             };
             if had_effect {
-                effects.count(window.id, kind);
+                effects.record(window.id, kind);
             }
         }
         if let Some(kind) = dropped_by {
-            return Fate::Dropped(kind);
+            return NetworkOutcome::Dropped(kind);
         }
-        Fate::Delivered {
+        NetworkOutcome::Delivered {
             delay: base_delay_micros + extra_delay_micros,
             overtakes,
             again: duplicate_delay_micros,
@@ -330,8 +330,8 @@ mod tests {
             (0..=5).flat_map(|from| (0..=5).map(move |to| (from, to))).filter(|(from, to)| from != to);
         paths
             .filter(|(from, to)| {
-                let outcome = network_faults.fate(Host(*from), Host(*to), 1000, 0, &mut effects);
-                matches!(outcome, Fate::Dropped(_))
+                let outcome = network_faults.decide_outcome(Host(*from), Host(*to), 1000, 0, &mut effects);
+                matches!(outcome, NetworkOutcome::Dropped(_))
             })
             .collect()
     }
@@ -357,9 +357,11 @@ mod tests {
         let outcomes = |faults: &[Window]| {
             let mut network_faults = network_faults(faults);
             let mut effects = Effects::default();
-            (0..200).map(|_| network_faults.fate(Host(1), Host(2), 9, 0, &mut effects)).collect::<Vec<Fate>>()
+            (0..200)
+                .map(|_| network_faults.decide_outcome(Host(1), Host(2), 9, 0, &mut effects))
+                .collect::<Vec<NetworkOutcome>>()
         };
-        let is_lost = |outcome: &Fate| matches!(outcome, Fate::Dropped(_));
+        let is_lost = |outcome: &NetworkOutcome| matches!(outcome, NetworkOutcome::Dropped(_));
         let all = outcomes(&both);
         let without_copies = outcomes(&[loss]);
         let without_loss = outcomes(&[copies]);

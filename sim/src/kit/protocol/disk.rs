@@ -6,7 +6,7 @@
 use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::Stream;
 
-use crate::kit::faults::Cut;
+use crate::kit::faults::CrashMode;
 
 /// Records of one node, in the order in which they were written.
 #[derive(Clone, Debug, Hash)]
@@ -53,19 +53,19 @@ impl<R> Disk<R> {
 
     /// Removes the records that are lost when the process ends.
     ///
-    /// A killed process loses none. A loss of power destroys records that are not durable: all of them ([`Cut::Lost`]),
-    /// all from a random one on ([`Cut::Torn`]), or a random subset ([`Cut::Reordered`]).
-    pub(super) fn crash(&mut self, crash_mode: Cut, rng: &mut Stream) {
+    /// A killed process loses none. A loss of power destroys records that are not durable: all of them ([`CrashMode::Lost`]),
+    /// all from a random one on ([`CrashMode::Torn`]), or a random subset ([`CrashMode::Reordered`]).
+    pub(super) fn crash(&mut self, crash_mode: CrashMode, rng: &mut Stream) {
         let unsynced_count = self.unsynced_count();
         match crash_mode {
-            Cut::Killed => {}
-            Cut::Lost => self.lose_power(unsynced_count),
-            Cut::Torn => {
+            CrashMode::Killed => {}
+            CrashMode::Lost => self.lose_power(unsynced_count),
+            CrashMode::Torn => {
                 // Anything from none to all of the unsynced records survives.
                 let kept_count = rng.below(to_u64(unsynced_count).saturating_add(1));
                 self.lose_power(unsynced_count - to_usize(kept_count));
             }
-            Cut::Reordered => {
+            CrashMode::Reordered => {
                 let unsynced_records = self.records.split_off(self.durable_count);
                 for record in unsynced_records {
                     if rng.chance(1, 2) {
@@ -100,9 +100,9 @@ mod tests {
     fn unsynced_records_survive_a_kill_but_not_a_later_power_loss() {
         let mut disk = disk();
         let mut rng = Seed::new(1).stream("cut", 0);
-        disk.crash(Cut::Killed, &mut rng);
+        disk.crash(CrashMode::Killed, &mut rng);
         assert_eq!(disk.records(), [1, 2, 3, 4, 5, 6, 7, 8, 9]);
-        disk.crash(Cut::Lost, &mut rng);
+        disk.crash(CrashMode::Lost, &mut rng);
         assert_eq!(disk.records(), [1, 2, 3, 4]);
     }
 
@@ -114,8 +114,8 @@ mod tests {
             let mut rng = Seed::new(seed).stream("cut", 0);
             let mut torn = disk();
             let mut reordered = disk();
-            torn.crash(Cut::Torn, &mut rng);
-            reordered.crash(Cut::Reordered, &mut rng);
+            torn.crash(CrashMode::Torn, &mut rng);
+            reordered.crash(CrashMode::Reordered, &mut rng);
             assert!((4..=9).contains(&torn.records().len()));
             assert!((1..).zip(torn.records()).all(|(index, record)| index == *record), "no gaps");
             assert!(reordered.records().starts_with(&[1, 2, 3, 4]));

@@ -1,14 +1,14 @@
 //! Adds the events of a run to its picture, from which the [HTML timeline](crate::kit::report) is rendered.
 //!
 //! The picture has one lane for each node, and one for all clients. These functions do nothing unless the trace has a
-//! picture. Values appear as their `Debug` output, which [`brief`] truncates.
+//! picture. Values appear as their `Debug` output, which [`truncated_debug`] truncates.
 
 use core::fmt::Debug;
 
 use super::{Action, RequestId, Trace};
 use crate::kit::faults::Host;
 use crate::kit::report::in_words::MessageId;
-use crate::kit::report::{Kind, Lane, brief};
+use crate::kit::report::{Kind, Lane, truncated_debug};
 
 /// Reason why a node gets an input.
 #[derive(Clone, Copy, Debug)]
@@ -47,7 +47,7 @@ fn lane_of(host: Host) -> Lane {
 pub(super) fn draw_process_start(trace: &Trace, now_ns: u64, node: u64, record_count: usize) {
     trace.draw(|picture| {
         let text = format!("a process starts with {record_count} records");
-        picture.event(now_ns, Lane::Node(node), Kind::Start, text);
+        picture.add_event(now_ns, Lane::Node(node), Kind::Start, text);
     });
 }
 
@@ -56,33 +56,36 @@ pub(super) fn draw_input(trace: &Trace, now_ns: u64, node: u64, cause: Cause, in
     let lane = Lane::Node(node);
     trace.draw(|picture| match cause {
         Cause::Message(tag) => {
-            let text = format!("from {}: {}", lane_of(tag.from), brief(input));
-            picture.arrives(now_ns, tag.id_with_receiver(Host(node)), text);
+            let text = format!("from {}: {}", lane_of(tag.from), truncated_debug(input));
+            picture.add_arrival(now_ns, tag.id_with_receiver(Host(node)), text);
         }
-        Cause::Sync => {
-            picture.event(now_ns, lane, Kind::Input, format!("the sync is done: {}", brief(input)))
-        }
-        Cause::Timer => picture.event(now_ns, lane, Kind::Timeout, brief(input)),
+        Cause::Sync => picture.add_event(
+            now_ns,
+            lane,
+            Kind::Input,
+            format!("the sync is done: {}", truncated_debug(input)),
+        ),
+        Cause::Timer => picture.add_event(now_ns, lane, Kind::Timeout, truncated_debug(input)),
     });
 }
 
 /// Draws a call of `handle_timeout` on the machine of a node.
 pub(super) fn draw_timeout(trace: &Trace, now_ns: u64, node: u64) {
     trace.draw(|picture| {
-        picture.event(now_ns, Lane::Node(node), Kind::Timeout, "a deadline has come".to_owned());
+        picture.add_event(now_ns, Lane::Node(node), Kind::Timeout, "a deadline has come".to_owned());
     });
 }
 
 /// Draws an output that the protocol translates into no action.
 pub(super) fn draw_output_without_action(trace: &Trace, now_ns: u64, node: u64, text: String) {
-    trace.draw(|picture| picture.event(now_ns, Lane::Node(node), Kind::Output, text));
+    trace.draw(|picture| picture.add_event(now_ns, Lane::Node(node), Kind::Output, text));
 }
 
 /// Returns the text for [`draw_output_without_action`], or `None` if the trace has no picture.
 pub(super) fn describe_if_drawing(trace: &Trace, output: &impl Debug) -> Option<String> {
     let mut text = None;
     // The closure runs only if there is a picture.
-    trace.draw(|_picture| text = Some(brief(output)));
+    trace.draw(|_picture| text = Some(truncated_debug(output)));
     text
 }
 
@@ -97,19 +100,23 @@ pub(super) fn draw_action<I: Debug, R: Debug, A>(
         let text = match action {
             // `draw_send` and `draw_reply` draw these.
             Action::Send { .. } | Action::Reply { .. } => return,
-            Action::Write(record) => format!("writes {}", brief(record)),
-            Action::Sync(input) => format!("syncs, then {}", brief(input)),
-            Action::Wait { after, input } => format!("waits {after:?}, then {}", brief(input)),
+            Action::Write(record) => format!("writes {}", truncated_debug(record)),
+            Action::Sync(input) => format!("syncs, then {}", truncated_debug(input)),
+            Action::Wait { after, input } => format!("waits {after:?}, then {}", truncated_debug(input)),
             Action::Mark(mark) => format!("mark: {mark}"),
         };
-        picture.event(now_ns, Lane::Node(node), Kind::Output, text);
+        picture.add_event(now_ns, Lane::Node(node), Kind::Output, text);
     });
 }
 
 /// Draws a message that a node sends, or a request that a client sends.
 pub(super) fn draw_send(trace: &Trace, now_ns: u64, tag: MessageTag, to: u64, input: &impl Debug) {
     trace.draw(|picture| {
-        picture.sends(now_ns, tag.id_with_receiver(Host(to)), format!("to node {to}: {}", brief(input)));
+        picture.add_send(
+            now_ns,
+            tag.id_with_receiver(Host(to)),
+            format!("to node {to}: {}", truncated_debug(input)),
+        );
     });
 }
 
@@ -122,10 +129,10 @@ pub(super) fn draw_reply(
     reply: &impl Debug,
 ) {
     trace.draw(|picture| {
-        picture.sends(
+        picture.add_send(
             now_ns,
             tag.id_with_receiver(Host::CLIENTS),
-            format!("reply to request {}: {}", request_id.0, brief(reply)),
+            format!("reply to request {}: {}", request_id.0, truncated_debug(reply)),
         );
     });
 }
@@ -139,7 +146,7 @@ pub(super) fn draw_reply_arrival(
     reply: &impl Debug,
 ) {
     trace.draw(|picture| {
-        let text = format!("request {} is answered: {}", request_id.0, brief(reply));
-        picture.arrives(now_ns, tag.id_with_receiver(Host::CLIENTS), text);
+        let text = format!("request {} is answered: {}", request_id.0, truncated_debug(reply));
+        picture.add_arrival(now_ns, tag.id_with_receiver(Host::CLIENTS), text);
     });
 }

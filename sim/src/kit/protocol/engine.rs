@@ -15,7 +15,7 @@ use crate::kit::linearizability::Undecided;
 use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::choice::Choices;
 use crate::kit::runtime::event_queue::Queue;
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 /// Maximum number of events at one instant. A run with more is stuck.
 const EVENTS_PER_INSTANT_MAX: u64 = 1_000_000;
@@ -65,14 +65,14 @@ pub(super) fn run_with_reseed<P: Protocol>(
     reseed: Option<Reseed>,
 ) -> Report {
     let mut run = Run::new(protocol.clone(), scenario, trace);
-    let verdict = match caught(|| run.run_to_end(reseed)) {
+    let verdict = match catch_panic(|| run.run_to_end(reseed)) {
         Ok(verdict) => verdict,
         Err(panic_message) => Err(Violation::new(Violation::PANIC, panic_message)),
     };
     Report {
         violation: verdict.err(),
         simulated: Duration::from_nanos(run.world.now_ns),
-        records: run.trace.records(),
+        records: run.trace.record_count(),
         hash: run.trace.hash(),
         ..run.report
     }
@@ -159,7 +159,7 @@ impl<P: Protocol> Run<'_, P> {
     /// processes that start later. The plan of faults stays, and so does the state of running processes.
     fn reseed(&mut self, seed: Seed) {
         self.seed = seed;
-        self.network.redraw(seed.child("network", 0));
+        self.network.reseed(seed.child("network", 0));
         self.choices = Choices::new(seed.child("choices", 0));
     }
 

@@ -22,8 +22,8 @@ use super::{
     Action, ActionOf, Explored, FaultKind, Input, Protocol, Request, RequestId, Verdict, Violation, World,
     registers,
 };
-use crate::kit::runtime::panics::caught;
-use crate::kit::search::explore::{self as search, Fingerprint, SmallWorld};
+use crate::kit::runtime::panics::catch_panic;
+use crate::kit::search::explore::{self as search, FingerprintHasher, SmallWorld};
 
 /// Number of calls of [`Protocol::request`], each with another seed, that yield the candidates for the next request.
 const REQUEST_SAMPLE_COUNT: u64 = 8;
@@ -128,7 +128,7 @@ struct Packet<I> {
 
 impl<I: Hash> Packet<I> {
     fn new(from: NodeNumber, to: NodeNumber, input: I) -> Rc<Packet<I>> {
-        let mut hasher = Fingerprint::default();
+        let mut hasher = FingerprintHasher::default();
         (from, to, &input).hash(&mut hasher);
         Rc::new(Packet { from, to, input, hash: hasher.finish() })
     }
@@ -462,7 +462,7 @@ impl<P: Explorable> State<P> {
         for &event in events {
             descriptions.push(state.describe(event));
             // The last event violates an invariant, which the search has already reported.
-            let _ = caught(|| state.apply_event(event));
+            let _ = catch_panic(|| state.apply_event(event));
         }
         descriptions
     }
@@ -544,8 +544,8 @@ impl<P: Explorable> SmallWorld for State<P> {
         events
     }
 
-    fn happen(&mut self, event: &Event) {
-        let verdict = match caught(|| self.apply_event(*event)) {
+    fn handle_event(&mut self, event: &Event) {
+        let verdict = match catch_panic(|| self.apply_event(*event)) {
             Ok(verdict) => verdict,
             Err(panic_message) => Err(Violation::new(Violation::PANIC, panic_message)),
         };
@@ -556,7 +556,7 @@ impl<P: Explorable> SmallWorld for State<P> {
     }
 
     fn fingerprint(&self) -> u64 {
-        let mut hasher = Fingerprint::default();
+        let mut hasher = FingerprintHasher::default();
         (&self.protocol, self.remaining_limits, self.world.now_ns, &self.pending_syncs).hash(&mut hasher);
         for node in &self.world.nodes {
             (node.process_count, &node.disk).hash(&mut hasher);

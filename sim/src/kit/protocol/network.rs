@@ -3,7 +3,7 @@
 use rivven_cluster::rng::Seed;
 
 use super::Setting;
-use crate::kit::faults::{Effects, Fate, Host, NetworkFaults, Window};
+use crate::kit::faults::{Effects, Host, NetworkFaults, NetworkOutcome, Window};
 use crate::kit::runtime::MICROSECOND;
 use crate::kit::runtime::arrivals::Arrivals;
 
@@ -30,8 +30,8 @@ impl Network {
     }
 
     /// Replaces the seed of all later random draws. Active faults and sent messages do not change.
-    pub(super) fn redraw(&mut self, seed: Seed) {
-        self.faults.redraw(seed);
+    pub(super) fn reseed(&mut self, seed: Seed) {
+        self.faults.reseed(seed);
     }
 
     /// Begins or ends a fault. Ignores faults that do not affect the network.
@@ -55,8 +55,8 @@ impl Network {
         }
         // Messages are not serialized, and no fault that is injected here depends on their length.
         let message_length = 0;
-        let outcome = self.faults.fate(from, to, message_length, now_ns, effects);
-        let Fate::Delivered {
+        let outcome = self.faults.decide_outcome(from, to, message_length, now_ns, effects);
+        let NetworkOutcome::Delivered {
             delay: delay_micros,
             overtakes: may_overtake,
             again: duplicate_delay_micros,

@@ -2,7 +2,7 @@
 
 use super::engine::{Event, Run};
 use super::{Protocol, Verdict};
-use crate::kit::faults::{Cut, Fault, FaultKind, Window};
+use crate::kit::faults::{CrashMode, Fault, FaultKind, Window};
 use crate::kit::runtime::choice::Draw;
 use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 use crate::kit::trace::Record;
@@ -68,7 +68,7 @@ impl<P: Protocol> Run<'_, P> {
     /// Counts the effect of a pause or a clock fault, if a process runs, and reschedules the timers of the node.
     fn on_timing_fault(&mut self, node_number: u64, window: &Window) {
         if self.world.node_mut(node_number).running_process.is_some() {
-            self.report.effects.count(window.id, window.fault.kind());
+            self.report.effects.record(window.id, window.fault.kind());
         }
         self.schedule_timer_event(node_number);
     }
@@ -123,7 +123,8 @@ impl<P: Protocol> Run<'_, P> {
     pub(super) fn crash(&mut self, node_number: u64, fault_index: usize) {
         let window = &self.scenario.faults[fault_index];
         let kind = window.fault.kind();
-        let crash_mode = if kind == FaultKind::Restart { Cut::Killed } else { window.fault.power_cut() };
+        let crash_mode =
+            if kind == FaultKind::Restart { CrashMode::Killed } else { window.fault.power_loss_mode() };
         self.trace.record_text(self.world.now_ns, format_args!("node {node_number} stops"));
         let node = self.world.node_mut(node_number);
         node.pending_power_loss = None;
@@ -132,7 +133,7 @@ impl<P: Protocol> Run<'_, P> {
         let was_running = node.running_process.take().is_some();
         if was_running {
             self.trace.draw(|picture| picture.add_process_end(self.world.now_ns, node_number));
-            self.report.effects.count(window.id, kind);
+            self.report.effects.record(window.id, kind);
         }
     }
 }

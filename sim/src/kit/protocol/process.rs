@@ -199,7 +199,7 @@ impl<P: Protocol> Run<'_, P> {
         {
             let delay_max_micros = delay_max_ms * 1000;
             duration_micros += self.choices.stream(Draw::Fault, window.id).below(delay_max_micros);
-            self.report.effects.count(window.id, FaultKind::SlowSync);
+            self.report.effects.record(window.id, FaultKind::SlowSync);
         }
         // Syncs end in the order in which they began, at least 1 ns apart.
         let earliest_end_ns = node.last_sync_ends_at_ns + 1;

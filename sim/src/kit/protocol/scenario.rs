@@ -128,7 +128,7 @@ impl Scenario {
             if let Some(node) = fault.nodes().into_iter().find(|node| !(1..=self.nodes).contains(node)) {
                 return Err(format!("fault {id}: there is no node {node}"));
             }
-            if !fault.has_sound_sizes() {
+            if !fault.has_valid_parameters() {
                 return Err(format!("fault {id}: a number is outside its range"));
             }
             if begins >= ends || *ends > latest_end_ms {

@@ -11,8 +11,8 @@ use super::engine::{Reseed, run_with_reseed};
 use super::{Answer, Protocol, Question, Report, Scenario, Trace, Violation, run};
 use crate::kit::faults::Effects;
 use crate::kit::search::inevitable::locate_cause;
-use crate::kit::search::shrink::{Shrunk, shrink_any};
-use crate::kit::search::{COVERAGE_SEEDS_MIN, UNSHARDED, each_seed, processors};
+use crate::kit::search::shrink::{Shrunk, shrink_sequentially};
+use crate::kit::search::{COVERAGE_SEEDS_MIN, UNSHARDED, cpu_count, for_each_seed};
 
 /// The seeds that a [`sweep`] runs. A range such as `1..=100` converts into it.
 #[derive(Clone, Debug)]
@@ -29,7 +29,7 @@ impl From<RangeInclusive<u64>> for Seeds {
     /// Selects all seeds of the range, with one thread per CPU.
     fn from(range: RangeInclusive<u64>) -> Seeds {
         let end_exclusive = range.end().saturating_add(1);
-        Seeds { range: *range.start()..end_exclusive, shard: UNSHARDED, jobs: processors() }
+        Seeds { range: *range.start()..end_exclusive, shard: UNSHARDED, jobs: cpu_count() }
     }
 }
 
@@ -95,7 +95,7 @@ pub fn sweep<P: Protocol + Sync>(
     let Seeds { range, shard, jobs } = seeds.into();
     let zero_mark_counts = protocol.marks().iter().map(|mark| (*mark, 0)).collect();
     let summary = Mutex::new(Summary { marks: zero_mark_counts, ..Summary::default() });
-    each_seed(range, shard, jobs, |seed| {
+    for_each_seed(range, shard, jobs, |seed| {
         let scenario = Scenario::draw(protocol, seed);
         let report = run(protocol, &scenario, Trace::off());
         lock(&summary).add(seed, &report);
@@ -129,7 +129,7 @@ pub fn shrink<P: Protocol>(
             Some(_) | None => None,
         }
     };
-    Some(shrink_any(scenario, violation, runs_max, &find_failure))
+    Some(shrink_sequentially(scenario, violation, runs_max, &find_failure))
 }
 
 /// Finds the time at which the violation of a scenario became inevitable.

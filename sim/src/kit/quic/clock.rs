@@ -35,23 +35,23 @@ pub(crate) const WALL_START_SECONDS: u64 = 200_000_000;
 
 /// The simulated wall clock, for the validity of TLS certificates and of quinn's address validation tokens.
 #[derive(Debug)]
-pub(crate) struct SimWall;
+pub(crate) struct SimWallClock;
 
-impl SimWall {
+impl SimWallClock {
     fn since_unix_epoch() -> Duration {
         Duration::from_secs(WALL_ORIGIN_UNIX + WALL_START_SECONDS) + Duration::from_nanos(sim_nanos())
     }
 }
 
-impl TimeProvider for SimWall {
+impl TimeProvider for SimWallClock {
     fn current_time(&self) -> Option<UnixTime> {
-        Some(UnixTime::since_unix_epoch(SimWall::since_unix_epoch()))
+        Some(UnixTime::since_unix_epoch(SimWallClock::since_unix_epoch()))
     }
 }
 
-impl TimeSource for SimWall {
+impl TimeSource for SimWallClock {
     #[expect(clippy::disallowed_types, reason = "quinn's trait names the system's type")]
     fn now(&self) -> std::time::SystemTime {
-        UNIX_EPOCH + SimWall::since_unix_epoch()
+        UNIX_EPOCH + SimWallClock::since_unix_epoch()
     }
 }

@@ -24,7 +24,7 @@ thread_local! {
 }
 
 /// Seeds the random stream of a run. It determines all random numbers of TLS on this thread.
-pub(crate) fn begin(seed: Seed) {
+pub(crate) fn seed_rng(seed: Seed) {
     RNG.set(Some(seed.stream("tls", 0)));
 }
 

@@ -152,7 +152,7 @@ impl Network {
     #[must_use]
     pub fn with_fault(self, during_ms: Range<u64>, fault: Fault) -> Network {
         assert!(affects_datagrams(fault.kind()), "{} is not a datagram fault", fault.kind());
-        assert!(fault.has_sound_sizes(), "a number of {fault:?} is out of range");
+        assert!(fault.has_valid_parameters(), "a number of {fault:?} is out of range");
         let host_numbers = 1..=self.host_count();
         assert!(
             fault.nodes().iter().all(|node| host_numbers.contains(node)),
@@ -171,7 +171,8 @@ impl Network {
             faults::bursts::Plan::new(WorldKind::Turmoil, node_count, initial_voter_count, until_ms);
         // This also draws kinds that do not affect datagrams, and discards them afterwards. A narrower set would change the
         // faults of every seed.
-        let may_be_drawn = |kind: FaultKind| kind.is_of(WorldKind::Turmoil) && !kind.needs_segments();
+        let may_be_drawn =
+            |kind: FaultKind| kind.is_supported_in(WorldKind::Turmoil) && !kind.needs_segment_files();
         let mut windows = burst_plan.fill_with_bursts(self.seed.stream("plan", 0), may_be_drawn);
         windows.retain(|window| affects_datagrams(window.fault.kind()));
         for window in windows {
@@ -268,7 +269,7 @@ impl Network {
         for (host_number, name) in (1..).zip(self.hosts.iter()) {
             self.datagram_network.register_host(turmoil::lookup(name.as_str()), Host(host_number));
         }
-        self.seed_tls_once.call_once(|| entropy::begin(self.seed));
+        self.seed_tls_once.call_once(|| entropy::seed_rng(self.seed));
         let ip = turmoil::lookup(host);
         let socket = LinkSocket::bind(ip, port, self.datagram_network.clone(), Arc::clone(&self.fault_plan))?;
         Ok(Arc::new(socket))
@@ -289,5 +290,5 @@ impl Network {
 ///
 /// `Unreachable` is left out, because it cuts a node off from its clients, and this network treats every host as a node.
 fn affects_datagrams(kind: FaultKind) -> bool {
-    kind.is_of_network() && kind.is_of(WorldKind::Turmoil) && kind != FaultKind::Unreachable
+    kind.is_network_fault() && kind.is_supported_in(WorldKind::Turmoil) && kind != FaultKind::Unreachable
 }

@@ -23,7 +23,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::clock::sim_nanos;
-use crate::kit::faults::{Effects, Fate, Host, NetworkFaults};
+use crate::kit::faults::{Effects, Host, NetworkFaults, NetworkOutcome};
 use crate::kit::runtime::MICROSECOND;
 use crate::kit::trace::{Record, Trace};
 
@@ -128,11 +128,18 @@ impl DatagramNetwork {
         let length = datagram.len();
         let bytes_hash = xxh3_64(datagram);
         let now_ns = sim_nanos();
-        let fate =
-            lock(&self.network_faults).fate(from_host, to_host, length, now_ns, &mut lock(&self.effects));
+        let fate = lock(&self.network_faults).decide_outcome(
+            from_host,
+            to_host,
+            length,
+            now_ns,
+            &mut lock(&self.effects),
+        );
         let record = Record::Datagram { from: from_host, to: to_host, length, bytes: bytes_hash, fate };
         lock(&self.trace).record(now_ns, &record);
-        let Fate::Delivered { delay: delay_micros, again: duplicate_delay_micros, damage, .. } = fate else {
+        let NetworkOutcome::Delivered { delay: delay_micros, again: duplicate_delay_micros, damage, .. } =
+            fate
+        else {
             return;
         };
         let mut datagram = datagram.to_vec();

@@ -13,7 +13,7 @@ use rivven_cluster::rng::{Seed, Stream};
 use rustls::RootCertStore;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 
-use super::clock::SimWall;
+use super::clock::SimWallClock;
 use super::entropy::provider;
 
 /// PKCS #8 header before the 32 bytes of an Ed25519 private key (RFC 8410 §7).
@@ -74,12 +74,12 @@ pub(super) fn server_config(
     seed: Seed,
     mut tls_config: rustls::ServerConfig,
 ) -> io::Result<quinn::ServerConfig> {
-    tls_config.time_provider = Arc::new(SimWall);
+    tls_config.time_provider = Arc::new(SimWallClock);
     let crypto = QuicServerConfig::try_from(tls_config).map_err(io::Error::other)?;
     let empty_salt = hkdf::Salt::new(hkdf::HKDF_SHA256, &[]);
     let token_key = empty_salt.extract(&derive_secret(seed, "quic tokens", 0));
     let mut config = quinn::ServerConfig::new(Arc::new(crypto), Arc::new(token_key));
-    config.time_source(Arc::new(SimWall));
+    config.time_source(Arc::new(SimWallClock));
     Ok(config)
 }
 
@@ -89,7 +89,7 @@ pub(super) fn client_config(
     config_number: u64,
     mut tls_config: rustls::ClientConfig,
 ) -> io::Result<quinn::ClientConfig> {
-    tls_config.time_provider = Arc::new(SimWall);
+    tls_config.time_provider = Arc::new(SimWallClock);
     let crypto = QuicClientConfig::try_from(tls_config).map_err(io::Error::other)?;
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
     let rng = seed.stream("quic initial ids", config_number);

@@ -27,20 +27,20 @@ impl MessageId {
 
 impl Picture {
     /// Adds an event that neither begins nor ends an arrow.
-    pub fn event(&mut self, at_ns: u64, lane: Lane, kind: Kind, text: String) {
+    pub fn add_event(&mut self, at_ns: u64, lane: Lane, kind: Kind, text: String) {
         self.push_truncated(at_ns, lane, kind, text);
     }
 
     /// Adds the sending of a message.
     ///
-    /// Unless the message [arrives](Picture::arrives), it is drawn as lost, or as in flight at the end of the run.
-    pub fn sends(&mut self, at_ns: u64, message: MessageId, text: String) {
+    /// Unless the message [arrives](Picture::add_arrival), it is drawn as lost, or as in flight at the end of the run.
+    pub fn add_send(&mut self, at_ns: u64, message: MessageId, text: String) {
         let event_number = self.push_truncated(at_ns, message.from, Kind::Sent, text);
         self.begin_arrow(event_number, message.key());
     }
 
     /// Adds the arrival of a message. A second arrival is drawn as a duplicate.
-    pub fn arrives(&mut self, at_ns: u64, message: MessageId, text: String) {
+    pub fn add_arrival(&mut self, at_ns: u64, message: MessageId, text: String) {
         let event_number = self.push_truncated(at_ns, message.to, Kind::Arrived, text);
         self.end_arrow(event_number, message.key());
     }
@@ -53,7 +53,7 @@ impl Picture {
 
     /// Adds the end of a node's process.
     pub fn add_process_end(&mut self, at_ns: u64, node: u64) {
-        self.event(at_ns, Lane::Node(node), Kind::End, "the process ends".to_owned());
+        self.add_event(at_ns, Lane::Node(node), Kind::End, "the process ends".to_owned());
         self.add_node_view(at_ns, node, NodeView::text_only(Role::Down, "does not run".to_owned()));
     }
 
@@ -73,10 +73,10 @@ mod tests {
         let mut picture = Picture::new(100);
         let message = |number| MessageId { number, from: Lane::Clients, to: Lane::Node(1) };
         for number in 1..=3 {
-            picture.sends(number * 1000, message(number), "the same".to_owned());
+            picture.add_send(number * 1000, message(number), "the same".to_owned());
         }
         for number in [3, 1, 3] {
-            picture.arrives(4000, message(number), "the same".to_owned());
+            picture.add_arrival(4000, message(number), "the same".to_owned());
         }
         let ends: Vec<(usize, ArrowEnd)> =
             picture.arrows.iter().map(|arrow| (arrow.send_event_number, arrow.end)).collect();

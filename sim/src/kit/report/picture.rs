@@ -166,19 +166,19 @@ impl Picture {
 
     /// Returns the number of all events, including those that are not kept.
     #[must_use]
-    pub fn events(&self) -> usize {
+    pub fn event_count(&self) -> usize {
         self.first_event_number + self.events.len()
     }
 
     /// Returns the time of the last event in microseconds, or 0 if there is none.
     #[must_use]
-    pub fn last_at(&self) -> u64 {
+    pub fn last_event_micros(&self) -> u64 {
         self.events.back().map_or(0, |event| event.at_micros)
     }
 
     /// Formats the events in `from_micros..to_micros`, each as one line of text.
     #[must_use]
-    pub fn lines(&self, from_micros: u64, to_micros: u64) -> Vec<String> {
+    pub fn format_events(&self, from_micros: u64, to_micros: u64) -> Vec<String> {
         let events = self.events.iter().filter(|event| (from_micros..to_micros).contains(&event.at_micros));
         let format_line = |event: &Event| {
             let seconds = event.at_micros / MICROS_PER_SECOND;
@@ -243,7 +243,7 @@ impl Picture {
         request_id: u64,
         request: &impl Debug,
     ) {
-        let text = format!("to node {node}: {}", words::brief(request));
+        let text = format!("to node {node}: {}", words::truncated_debug(request));
         let event_number = self.push_event(at_ns / MICROSECOND, Lane::Client(client), Kind::Sent, text);
         self.begin_arrow(event_number, MessageKey::new(Lane::Client(client), Lane::Node(node), request_id));
     }
@@ -255,7 +255,7 @@ impl Picture {
 
     /// Marks the last event, an output of a node, as the reply to this request.
     pub fn mark_last_event_as_reply(&mut self, client: u64, request_id: u64) {
-        let event_count = self.events();
+        let event_count = self.event_count();
         if event_count > 0 {
             let last_event_number = event_count - 1;
             self.begin_arrow(last_event_number, MessageKey::new(ANY_NODE, Lane::Client(client), request_id));
@@ -264,8 +264,12 @@ impl Picture {
 
     /// Adds the result that the client gets. It ends an arrow if a node has replied.
     pub fn add_client_result(&mut self, at_ns: u64, client: u64, request_id: u64, result: &impl Debug) {
-        let event_number =
-            self.push_event(at_ns / MICROSECOND, Lane::Client(client), Kind::Arrived, words::brief(result));
+        let event_number = self.push_event(
+            at_ns / MICROSECOND,
+            Lane::Client(client),
+            Kind::Arrived,
+            words::truncated_debug(result),
+        );
         self.end_arrow(event_number, MessageKey::new(ANY_NODE, Lane::Client(client), request_id));
     }
 
@@ -318,7 +322,7 @@ impl Picture {
     /// Adds an event, and returns its number.
     pub(super) fn push_event(&mut self, at_micros: u64, lane: Lane, kind: Kind, text: String) -> usize {
         // Keep the events in order. A destructor that runs outside of the simulation sees the time 0.
-        let at_micros = at_micros.max(self.last_at());
+        let at_micros = at_micros.max(self.last_event_micros());
         if self.events.len() == self.events_max {
             self.events.pop_front();
             self.first_event_number += 1;
@@ -455,7 +459,7 @@ mod tests {
         for at in 0..5 {
             sends(&mut picture, at, 1, 2);
         }
-        assert_eq!((picture.first_event_number, picture.events.len(), picture.events()), (3, 2, 5));
+        assert_eq!((picture.first_event_number, picture.events.len(), picture.event_count()), (3, 2, 5));
         hears(&mut picture, 9, 1, 2);
         assert_eq!(picture.arrows[0].end, ArrowEnd::Arrived(5));
     }

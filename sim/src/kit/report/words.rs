@@ -57,7 +57,7 @@ impl Kind {
 }
 
 /// Formats a value with `Debug`, and truncates the text to a limited length.
-pub fn brief(value: &impl Debug) -> String {
+pub fn truncated_debug(value: &impl Debug) -> String {
     truncate(format!("{value:?}"), EVENT_TEXT_BYTES_MAX)
 }
 
@@ -74,15 +74,17 @@ pub(super) fn truncate(mut text: String, bytes_max: usize) -> String {
 #[expect(clippy::wildcard_enum_match_arm, reason = "all others are written down as they are")]
 pub(super) fn describe_input(input: &Input) -> (Kind, String) {
     match input {
-        Input::Message { from, message } => (Kind::Arrived, format!("from node {from}: {}", brief(message))),
+        Input::Message { from, message } => {
+            (Kind::Arrived, format!("from node {from}: {}", truncated_debug(message)))
+        }
         Input::Gossip(swim::Input::Datagram { from, bytes, .. }) => {
             (Kind::Arrived, format!("from node {from}: {}", describe_datagram(bytes)))
         }
-        Input::Gossip(input) => (Kind::Input, format!("gossip: {}", brief(input))),
+        Input::Gossip(input) => (Kind::Input, format!("gossip: {}", truncated_debug(input))),
         Input::Request { id, from, request } => {
-            (Kind::Arrived, format!("request {id} of {from:?}: {}", brief(request)))
+            (Kind::Arrived, format!("request {id} of {from:?}: {}", truncated_debug(request)))
         }
-        other => (Kind::Input, brief(other)),
+        other => (Kind::Input, truncated_debug(other)),
     }
 }
 
@@ -90,13 +92,15 @@ pub(super) fn describe_input(input: &Input) -> (Kind, String) {
 #[expect(clippy::wildcard_enum_match_arm, reason = "all others are written down as they are")]
 pub(super) fn describe_output(output: &Output) -> (Kind, String) {
     match output {
-        Output::Send { to, message } => (Kind::Sent, format!("to {to:?}: {}", brief(message))),
+        Output::Send { to, message } => (Kind::Sent, format!("to {to:?}: {}", truncated_debug(message))),
         Output::Gossip(swim::Output::Datagram { to, bytes }) => {
-            (Kind::Sent, format!("to {}: {}", brief(to), describe_datagram(bytes)))
+            (Kind::Sent, format!("to {}: {}", truncated_debug(to), describe_datagram(bytes)))
         }
-        Output::Gossip(output) => (Kind::Output, format!("gossip: {}", brief(output))),
-        Output::Reply { id, reply } => (Kind::Sent, format!("reply to request {id}: {}", brief(reply))),
-        other => (Kind::Output, brief(other)),
+        Output::Gossip(output) => (Kind::Output, format!("gossip: {}", truncated_debug(output))),
+        Output::Reply { id, reply } => {
+            (Kind::Sent, format!("reply to request {id}: {}", truncated_debug(reply)))
+        }
+        other => (Kind::Output, truncated_debug(other)),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Runs several threads one at a time. A seed decides which thread continues, so the schedule is deterministic.
 //!
-//! A thread yields with [`Turns::pass`]. It must not yield while it holds a lock that another thread may need, because
+//! A thread yields with [`Turns::yield_now`]. It must not yield while it holds a lock that another thread may need, because
 //! that thread would block without yielding and deadlock the run.
 
 use std::cell::Cell;
@@ -11,7 +11,7 @@ use rivven_cluster::primitives::{lock, unpoisoned};
 use rivven_cluster::rng::Stream;
 
 use crate::kit::runtime::choice::below;
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 /// Number of the thread that creates the [`Turns`]. The threads that it starts are numbered from 1.
 const MAIN_THREAD: u64 = 0;
@@ -71,7 +71,7 @@ impl Turns {
     }
 
     /// Yields: with a probability of 1/3, a random thread gets the turn.
-    pub fn pass(&self) {
+    pub fn yield_now(&self) {
         let mut state = lock(&self.shared.state);
         let should_switch = state.live_threads.len() > 1 && state.rng.chance(1, 3);
         if !should_switch {
@@ -108,7 +108,7 @@ impl Turns {
     /// # Panics
     ///
     /// Panics if the system cannot start a thread.
-    pub fn start(&self, work: impl FnOnce() + Send + 'static) {
+    pub fn spawn(&self, work: impl FnOnce() + Send + 'static) {
         let thread_number = {
             let mut state = lock(&self.shared.state);
             state.last_thread_number += 1;
@@ -120,7 +120,7 @@ impl Turns {
         let thread_main = move || {
             THREAD_NUMBER.set(thread_number);
             turns.wait_for_turn();
-            let result = caught(work);
+            let result = catch_panic(work);
             let mut state = lock(&turns.shared.state);
             if let Err(message) = result
                 && state.first_panic.is_none()
@@ -136,7 +136,7 @@ impl Turns {
 
     /// Returns the message of the first panic of any started thread.
     #[must_use]
-    pub fn panic(&self) -> Option<String> {
+    pub fn first_panic(&self) -> Option<String> {
         lock(&self.shared.state).first_panic.clone()
     }
 
@@ -162,10 +162,10 @@ mod tests {
         for thread in 0..3 {
             let thread_turns = turns.clone();
             let order = Arc::clone(&order);
-            turns.start(move || {
+            turns.spawn(move || {
                 for _ in 0..10 {
                     lock(&order).push(thread);
-                    thread_turns.pass();
+                    thread_turns.yield_now();
                 }
             });
         }
@@ -183,8 +183,8 @@ mod tests {
     #[test]
     fn a_panic_ends_only_its_thread_and_is_reported() {
         let turns = Turns::new(Seed::new(1).stream("turns", 0));
-        turns.start(|| panic!("on purpose"));
+        turns.spawn(|| panic!("on purpose"));
         turns.wait_for_all();
-        assert_eq!(turns.panic().as_deref(), Some("on purpose"));
+        assert_eq!(turns.first_panic().as_deref(), Some("on purpose"));
     }
 }

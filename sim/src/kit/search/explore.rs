@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use rivven_cluster::primitives::to_u64;
 
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 /// A world with few possible events.
 pub trait SmallWorld: Clone {
@@ -27,7 +27,7 @@ pub trait SmallWorld: Clone {
     /// # Panics
     ///
     /// If the event violates an invariant.
-    fn happen(&mut self, event: &Self::Event);
+    fn handle_event(&mut self, event: &Self::Event);
 
     /// Returns a hash of the state. Worlds with the same fingerprint behave the same from here on.
     fn fingerprint(&self) -> u64;
@@ -38,11 +38,11 @@ pub trait SmallWorld: Clone {
 /// A state consists of many small values. So each one is mixed in with one multiplication, and the two halves of the
 /// product are combined with XOR, as in wyhash. XXH3, which is made for long inputs, would take a quarter of a search's time.
 #[derive(Default)]
-pub struct Fingerprint {
+pub struct FingerprintHasher {
     hash: u64,
 }
 
-impl Fingerprint {
+impl FingerprintHasher {
     /// The fractional bits of the square root of 2. It keeps the product from being zero if the hash and the word are.
     const OFFSET: u64 = 0x6a09_e667_f3bc_c908;
     /// The fractional bits of the golden ratio.
@@ -59,7 +59,7 @@ impl Fingerprint {
     }
 }
 
-impl Hasher for Fingerprint {
+impl Hasher for FingerprintHasher {
     fn write(&mut self, bytes: &[u8]) {
         let (words, tail) = bytes.as_chunks::<8>();
         for word in words {
@@ -167,7 +167,7 @@ pub fn explore<W: SmallWorld>(initial_world: &W, states_max: u64) -> Explored<W:
 
 /// Applies an event. Fails with the panic message if the event violates an invariant.
 fn try_event<W: SmallWorld>(world: &mut W, event: &W::Event) -> Result<(), String> {
-    caught(|| world.happen(event))
+    catch_panic(|| world.handle_event(event))
 }
 
 /// Removes events one by one, as long as an invariant is still violated.

@@ -30,7 +30,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use clap::{ArgMatches, Args, Command, FromArgMatches, arg, value_parser};
 use rivven_cluster::primitives::{saturating_u64, to_u64, to_usize};
 
-use super::{UNSHARDED, argument_value, each_seed, jobs_flag};
+use super::{UNSHARDED, argument_value, for_each_seed, jobs_flag};
 use crate::kit::report::Picture;
 use crate::kit::rule::Rule;
 
@@ -191,7 +191,7 @@ impl Answer {
             self.failure_percent(after)
         );
         let micros = |sample: Sample| saturating_u64(sample.at.as_micros());
-        let lines = picture.lines(micros(before), micros(after));
+        let lines = picture.format_events(micros(before), micros(after));
         for line in lines.iter().take(LISTED_EVENTS_MAX) {
             let _ = writeln!(text, "  {line}");
         }
@@ -238,8 +238,8 @@ fn take_samples(
 ) -> Vec<Sample> {
     let failure_counts: Vec<AtomicU64> = times.iter().map(|_| AtomicU64::new(0)).collect();
     let run_count = to_u64(times.len()) * question.draws;
-    // `each_seed` only spreads the run numbers over threads here. It continues while the closure returns `true`.
-    each_seed(0..run_count, UNSHARDED, question.jobs, |run_number| {
+    // `for_each_seed` only spreads the run numbers over threads here. It continues while the closure returns `true`.
+    for_each_seed(0..run_count, UNSHARDED, question.jobs, |run_number| {
         let time_index = to_usize(run_number / question.draws);
         let attempt = run_number % question.draws;
         if violates(times[time_index], attempt) {

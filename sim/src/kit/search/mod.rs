@@ -21,7 +21,12 @@ pub const UNSHARDED: (u64, u64) = (1, 1);
 /// Calls `run_seed` for each seed of a shard, on `jobs` threads. Stops when `run_seed` returns `false`.
 ///
 /// `shard` is `(shard_number, shard_count)`, and shards are numbered from 1.
-pub fn each_seed(seeds: Range<u64>, shard: (u64, u64), jobs: usize, run_seed: impl Fn(u64) -> bool + Sync) {
+pub fn for_each_seed(
+    seeds: Range<u64>,
+    shard: (u64, u64),
+    jobs: usize,
+    run_seed: impl Fn(u64) -> bool + Sync,
+) {
     let (shard_number, shard_count) = shard;
     let remaining_seeds = Mutex::new(seeds);
     let should_stop = AtomicBool::new(false);
@@ -63,13 +68,13 @@ pub fn parse_shard(text: &str) -> Result<(u64, u64), String> {
 }
 
 /// Returns the number of CPUs, or 1 if it is unknown. It is the default number of runs in parallel.
-pub fn processors() -> usize {
+pub fn cpu_count() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 pub(super) fn jobs_flag() -> Arg {
     let flag = arg!(--jobs <JOBS> "Number of runs in parallel").value_parser(value_parser!(usize));
-    flag.default_value(processors().to_string())
+    flag.default_value(cpu_count().to_string())
 }
 
 /// Returns the value of an argument that is required or has a default.

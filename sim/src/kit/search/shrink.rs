@@ -47,7 +47,7 @@ pub trait Shrink: Clone + PartialEq + 'static {
 /// Finds a small scenario that violates the same invariant, in at most `runs_max` runs.
 ///
 /// `find_failure` runs a scenario. If the invariant is violated, it returns the violation and its simulated time.
-pub fn shrink_any<S: Shrink, V>(
+pub fn shrink_sequentially<S: Shrink, V>(
     scenario: &S,
     violation: V,
     runs_max: u64,

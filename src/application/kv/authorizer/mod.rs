@@ -114,7 +114,7 @@ fn check_system_range(permissions: &Permissions<'_>, access: Access, range: &Ran
 
     // The keys of a consumer group need a grant for that group.
     for grant in permissions.matching_grants(access, Resource::Group) {
-        if system::GROUP_KINDS.iter().any(|kind| is_within(&system::groups_prefix(kind, grant))) {
+        if system::GROUP_KINDS.iter().any(|kind| is_within(&system::granted_groups_prefix(kind, grant))) {
             return Ok(());
         }
     }

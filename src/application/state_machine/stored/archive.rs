@@ -91,7 +91,7 @@ impl Archive {
     }
 
     /// Returns whether the node has revoked the view. An error of `next_part` then does not mean that the database failed.
-    pub(crate) fn is_dropped(&self) -> bool {
+    pub(crate) fn is_revoked(&self) -> bool {
         self.reader.is_revoked()
     }
 

@@ -35,13 +35,13 @@ pub(crate) struct Maintenance {
     pub(crate) now: Instant,
     pub(crate) feature_level: u16,
     /// Index of the node's durable snapshot.
-    pub(crate) checkpoint: LogIndex,
+    pub(crate) durable_snapshot_index: LogIndex,
     /// Whether the first write to the node's log store since its start is durable. It saves the snapshot of a forced
     /// recovery.
     pub(crate) is_first_write_durable: bool,
     /// The last index of the node's log, against which the round checks the database for a gap. `None` if the node knows
     /// that there is none.
-    pub(crate) check_up_to_index: Option<LogIndex>,
+    pub(crate) gap_check_last_index: Option<LogIndex>,
     /// The node that is the source of a transfer, and the encoded [`Fragment`] that it has sent.
     pub(crate) chunk: Option<(NodeId, Bytes)>,
 }
@@ -190,11 +190,11 @@ impl DatabaseHandle {
             let mut round = Round::default();
             // A crash before the first write repeats a recovery, which needs the journal after the previous snapshot.
             if maintenance.is_first_write_durable || !engine.began_with_recovery {
-                engine.durable_snapshot_index = maintenance.checkpoint;
+                engine.durable_snapshot_index = maintenance.durable_snapshot_index;
             }
             engine.run_timers(maintenance.now);
             engine.clean_up()?;
-            if let Some(last_index) = maintenance.check_up_to_index {
+            if let Some(last_index) = maintenance.gap_check_last_index {
                 engine.continue_transfer(last_index, maintenance.chunk, &mut round)?;
             }
             engine.fill_report(&mut round);

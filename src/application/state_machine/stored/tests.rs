@@ -171,7 +171,7 @@ fn transfer(source: &Stored, receiver: &mut Stored) {
     let node = NodeId::new(1).unwrap();
     let maintain = |chunk: Option<Bytes>| {
         let maintenance = Maintenance {
-            check_up_to_index: Some(LogIndex::new(100)),
+            gap_check_last_index: Some(LogIndex::new(100)),
             chunk: chunk.map(|chunk| (node, chunk)),
             ..Maintenance::default()
         };
@@ -257,9 +257,9 @@ fn long_journal_is_trimmed_in_several_rounds() {
         drop(stored.apply(LogIndex::new(index), b"later"));
         stored.handle.sync().unwrap();
     }
-    let checkpoint = LogIndex::new(300);
+    let durable_snapshot_index = LogIndex::new(300);
     for excess in [None, Some(0)] {
-        stored.handle.maintain(Maintenance { checkpoint, ..Maintenance::default() }).unwrap();
+        stored.handle.maintain(Maintenance { durable_snapshot_index, ..Maintenance::default() }).unwrap();
         assert_eq!(stored.excess_journal_bytes(), excess);
     }
 }
@@ -268,19 +268,19 @@ fn long_journal_is_trimmed_in_several_rounds() {
 fn forced_recovery_keeps_the_journal_until_its_snapshot_is_durable() {
     let (stored, snapshot) = with_records();
     let mut stored = stored.journal_bytes(0);
-    let checkpoint = LogIndex::new(100);
+    let durable_snapshot_index = LogIndex::new(100);
     stored.restore(&snapshot).unwrap();
-    assert_eq!(stored.handle.begin_recovery(LogIndex::new(7), checkpoint), Ok(None));
+    assert_eq!(stored.handle.begin_recovery(LogIndex::new(7), durable_snapshot_index), Ok(None));
     for (has_written, gap) in [(false, None), (true, Some(StateGap::Ahead))] {
         stored
             .handle
             .maintain(Maintenance {
-                checkpoint,
+                durable_snapshot_index,
                 is_first_write_durable: has_written,
                 ..Maintenance::default()
             })
             .unwrap();
-        assert_eq!(stored.handle.find_survivor_gap(checkpoint), Ok(gap));
+        assert_eq!(stored.handle.find_survivor_gap(durable_snapshot_index), Ok(gap));
     }
 }
 
@@ -325,7 +325,7 @@ fn source_that_is_unchecked_or_behind_offers_nothing() {
     let maintain = |chunk| {
         receiver
             .handle
-            .maintain(Maintenance { check_up_to_index: checks, chunk, ..Maintenance::default() })
+            .maintain(Maintenance { gap_check_last_index: checks, chunk, ..Maintenance::default() })
             .unwrap()
     };
     for source in [unchecked, after(1..=1, &[b"first"])] {
@@ -372,7 +372,7 @@ fn rows_are_anchored_only_if_their_version_is_known() {
         let maintain = |chunk| {
             receiver
                 .handle
-                .maintain(Maintenance { check_up_to_index: checks, chunk, ..Maintenance::default() })
+                .maintain(Maintenance { gap_check_last_index: checks, chunk, ..Maintenance::default() })
                 .unwrap()
         };
         let options = ServeOptions { to, bytes: 100, is_latest: true, copy_id: 1 };

@@ -78,7 +78,7 @@ impl Config {
     ///
     /// Returns the error for the first invalid setting.
     pub fn validate(&self) -> Result<(), StartError> {
-        let config = self.clone().checked()?;
+        let config = self.clone().into_validated()?;
         if let Some(gossip) = &config.gossip {
             // The boot number and the member's metadata are known only at startup. Placeholders suffice to validate the settings.
             let first_boot = BootId::default().next();
@@ -93,7 +93,7 @@ impl Config {
     /// # Errors
     ///
     /// [`StartError`] for the first invalid setting.
-    pub(crate) fn checked(mut self) -> Result<Config, StartError> {
+    pub(crate) fn into_validated(mut self) -> Result<Config, StartError> {
         self.timing.validate()?;
         self.flow.validate()?;
         self.limits.validate()?;
@@ -298,7 +298,7 @@ impl Limits {
 
     /// Returns the `address_cache_time` for a node with this address.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn cache_time_of(address: &PeerName) -> Duration {
+    pub(crate) fn address_cache_time_for(address: &PeerName) -> Duration {
         if address.has_name() { NAME_CACHE_TIME } else { Duration::ZERO }
     }
 

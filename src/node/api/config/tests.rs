@@ -103,6 +103,6 @@ fn rack_that_no_leader_would_register_is_rejected() {
 #[cfg(feature = "quic-base")]
 fn only_a_dns_name_has_a_cache_time() {
     let times = ["node1:9093", "10.0.0.1:9093", "[::1]:9093"]
-        .map(|address| Limits::cache_time_of(&address.parse().unwrap()));
+        .map(|address| Limits::address_cache_time_for(&address.parse().unwrap()));
     assert_eq!(times, [NAME_CACHE_TIME, Duration::ZERO, Duration::ZERO]);
 }

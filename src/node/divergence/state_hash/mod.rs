@@ -19,7 +19,7 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::application::state_machine::{Encoding, Verified, hash_of_histogram};
+use crate::application::state_machine::{Encoding, VerifierReport, hash_of_histogram};
 use crate::base::features::{CONTENT_HASH, HASH_ENCODING};
 
 /// Position of the two bits that name the encoding, from feature level [`HASH_ENCODING`] on.
@@ -35,7 +35,7 @@ const CONTENT_MASK: u64 = HASH_MASK & (u64::MAX << 32);
 pub(in crate::node) fn compute(
     encoded_state: &[u8],
     rows_hash: u64,
-    verified: Verified,
+    verified: VerifierReport,
     feature_level: u16,
 ) -> Option<u64> {
     let mut hash = xxh3_64(encoded_state) ^ rows_hash;

@@ -151,7 +151,7 @@ impl Readiness {
         if is_in_time && is_latest {
             self.caught_up_probe_at = Some(probed_at);
         }
-        self.next_probe_at = probed_at.next_period(probe_interval(cx)).max(cx.now);
+        self.next_probe_at = probed_at.next_periodic_run(probe_interval(cx)).max(cx.now);
     }
 
     /// Records whether the copies that this node waits for make progress. It has copied `copied_bytes` so far.

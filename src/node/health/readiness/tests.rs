@@ -51,7 +51,7 @@ fn a_new_cluster_of_one_node_becomes_ready() {
     cluster.start(1, KeyValue::default()).unwrap();
     let health = |cluster: &mut Cluster<KeyValue>| {
         let reply = cluster.ask(1, Caller::Client, NodeRequest::Health.into());
-        Health::of_reply(&reply).unwrap().ready
+        Health::from_reply(&reply).unwrap().ready
     };
     assert_eq!(ready(&cluster, 1), Err(NotReady::NoCluster));
     cluster.pass(SECOND * 10);

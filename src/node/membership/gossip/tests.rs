@@ -4,7 +4,7 @@ use super::*;
 use crate::application::kv::KeyValue;
 use crate::base::id::{ClusterId, RequestId, Token};
 use crate::base::rng::Seed;
-use crate::cluster_state::lineage::{Generation, Origin, Succession};
+use crate::cluster_state::lineage::{Generation, Origin, RecoveryOptions};
 use crate::cluster_state::session::ControlEntry;
 use crate::node::Config;
 use crate::node::Message;
@@ -56,7 +56,7 @@ fn joins_with(node: &mut Node<KeyValue>, number: u64, metadata: Vec<u8>) -> Vec<
         boot: 7,
         zone: 0,
         metadata_version: 1,
-        metadata_hash: swim::hash_of(&metadata),
+        metadata_hash: swim::hash_metadata(&metadata),
     };
     let question = Question::Join(Card { record, metadata });
     node.handle(
@@ -284,7 +284,7 @@ fn only_the_survivor_of_a_recovery_ignores_its_seeds() {
         let state = &mut node.core.cx.cluster_state;
         let entry = ControlEntry::BeginLineage(ClusterId::new(4)).seal(state.time());
         state.apply(BIRTH, &entry, |_| bytes::Bytes::new());
-        let succession = Succession {
+        let succession = RecoveryOptions {
             origin: Origin::Recovery,
             new_id: None,
             after: Generation::default(),

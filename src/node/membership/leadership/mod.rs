@@ -136,7 +136,7 @@ impl Leadership {
         queued_commands: usize,
     ) {
         let review_interval = cx.config.timing.election_timeout.start;
-        self.next_review_at = cx.now.next_period(review_interval);
+        self.next_review_at = cx.now.next_periodic_run(review_interval);
         cx.reports.expire_fitness(cx.now);
         let is_on_probation = cx.now < self.probation.until && !cx.is_leader();
         let may_report_reach = !(is_on_probation && self.probation.was_cut_off);

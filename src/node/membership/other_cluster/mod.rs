@@ -292,7 +292,7 @@ impl OtherClusters {
         let knows_all_members = raft.has_committed_in_its_term() || membership.members().eq([own_id]);
         let is_message_of_leader = matches!(raft_message.body, Body::Append { .. } | Body::Heartbeat { .. });
         let acts_as_our_leader = is_message_of_leader && raft_message.to == own_id;
-        if knows_all_members && acts_as_our_leader && raft::is_well_formed(raft_message) {
+        if knows_all_members && acts_as_our_leader && raft::is_well_formed_leader_message(raft_message) {
             self.observe_unknown_leader(cx, from);
         }
         knows_all_members

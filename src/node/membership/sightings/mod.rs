@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use self::verdict::{Evidence, IdStatus, Verdict, classify};
 use super::lineage::{FOREIGN_NODES_MAX, FOREIGN_TTL, send_greeting};
-use crate::base::features::COPIES_RECORDED;
+use crate::base::features::COEXISTING_GENERATIONS;
 use crate::base::id::{NodeId, PeerName};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
@@ -321,8 +321,8 @@ impl Sightings {
     /// Returns the members that have coexisted with a generation, according to this node or the replicated state.
     fn coexisting_members(&self, cx: &Context, generation: Generation) -> BTreeSet<NodeId> {
         self.coexistence
-            .members_beside(generation)
-            .chain(cx.cluster_state.coexistence().members_beside(generation))
+            .coexisting_members_of(generation)
+            .chain(cx.cluster_state.coexistence().coexisting_members_of(generation))
             .collect()
     }
 
@@ -339,9 +339,9 @@ impl Sightings {
     /// Asks all members for an objection if a member seems `displaced`. Otherwise gets the coexisting members into the log.
     fn share_evidence(&self, cx: &mut Context, generation: Generation, displaced: Option<NodeId>) {
         let coexisting = self.coexisting_members(cx, generation);
-        let logged_count = cx.cluster_state.coexistence().members_beside(generation).count();
+        let logged_count = cx.cluster_state.coexistence().coexisting_members_of(generation).count();
         let is_missing_from_log =
-            cx.metadata().feature_level() >= COPIES_RECORDED && logged_count < coexisting.len();
+            cx.metadata().feature_level() >= COEXISTING_GENERATIONS && logged_count < coexisting.len();
         if displaced.is_some() {
             for member in connected_members(cx) {
                 send_sighting(cx, member, Sighting { generation, coexisting: coexisting.clone(), displaced });

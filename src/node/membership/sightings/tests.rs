@@ -115,7 +115,7 @@ fn revoked_former_member_stops_when_it_meets_the_restored_node() {
         cluster.stop(node);
     }
     let durable = &mut cluster.disk(1).durable;
-    let restore = durable.survive_from(id(1), id(1), WallSeconds(200_000_000), (Origin::Restore, None));
+    let restore = durable.survive_from(id(1), id(1), WallSeconds(200_000_000), Origin::Restore, None);
     durable.apply(&restore.unwrap().batch);
     start(&mut cluster, 1);
     cluster.pass(SECOND * 10);
@@ -184,7 +184,7 @@ fn copy_that_has_run_beside_its_original_stays_a_copy_across_restarts() {
     cluster.ask(2, Caller::Operator, NodeRequest::Snapshot.into());
     let snapshot = cluster.disk(2).durable.snapshot.clone().unwrap();
     let (state, _) = ClusterState::restore(&snapshot.state).unwrap();
-    assert_eq!(state.coexistence().members_beside(later_lineage(&cluster).generation()).count(), 3);
+    assert_eq!(state.coexistence().coexisting_members_of(later_lineage(&cluster).generation()).count(), 3);
     for node in 1..=3 {
         cluster.stop(node);
     }

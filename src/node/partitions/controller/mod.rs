@@ -97,7 +97,7 @@ impl ControllerHost {
     /// Reviews the placement soon, because the replication factor of a topic has changed.
     pub(in crate::node) fn on_replication_factor_change(&mut self, cx: &Context) {
         if let Some(controller) = &mut self.controller {
-            controller.search_soon(cx.now);
+            controller.restart_search(cx.now);
         }
     }
 
@@ -158,12 +158,12 @@ impl Part for ControllerHost {
         }
         controller.postpone_retries(cx.now, cx.applied);
         let commit_index = cx.indexes().map_or(cx.applied, |indexes| indexes.commit);
-        controller.record_indexes(cx.now, cx.applied, commit_index);
+        controller.record_apply_lag(cx.now, cx.applied, commit_index);
         controller.set_superseded(superseded_learners(cx));
         controller.record_fitness(cx.now, &|node| fitness_report(cx, node));
         let metadata = cx.cluster_state.metadata();
         let review = controller.review(cx.now, metadata, &|node| observe(cx, node));
-        self.next_review_at = Some(cx.now.next_period(controller.interval()));
+        self.next_review_at = Some(cx.now.next_periodic_run(controller.interval()));
         if controller.wants_search() && self.search_job.is_none() {
             self.search_job = Some(JobId::started_at(cx.now));
         }
@@ -187,7 +187,7 @@ impl Part for ControllerHost {
         {
             let mut controller = Controller::start(settings, cx.now);
             // Each replica move waits until its nodes have reported their disk space.
-            controller.connect_disks();
+            controller.enable_disk_queries();
             if cx.driver.runs_jobs {
                 controller.delegate_searches();
             }

@@ -64,7 +64,7 @@ impl Part for HeartbeatTimer {
         let Some(partitioning) = &cx.config.partitioning else { return };
         let interval = partitioning.settings.beat_interval;
         if self.next_heartbeat_at.is_some_and(|due_at| due_at <= cx.now) {
-            self.next_heartbeat_at = Some(cx.now.next_period(interval));
+            self.next_heartbeat_at = Some(cx.now.next_periodic_run(interval));
             self.is_urgent = true;
         }
     }

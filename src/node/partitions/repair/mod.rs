@@ -44,7 +44,7 @@ use crate::partition::records;
 use crate::partition::replica::Replica;
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::Replicas;
-use crate::partition::upkeep::{Ranges, Upkeep, UpkeepResult};
+use crate::partition::upkeep::{OffsetRanges, Upkeep, UpkeepResult};
 
 /// Time after which the next replica is asked. A response that arrives after the timeout is still used.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -61,7 +61,7 @@ const DAMAGED_RANGES_MAX: usize = 16_384;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Repair {
     scrub: Scrub,
-    damaged_ranges: Ranges,
+    damaged_ranges: OffsetRanges,
     /// Number of batches that were replaced since the node started.
     repaired_batches: u64,
     /// Time of the last [`Event::RecordsUnreadable`].

@@ -3,7 +3,7 @@
 //! This depends only on the role of a caller and on the membership. [`permissions`](super::permissions) checks the rest.
 
 use crate::application::access::{Denial, Sender};
-use crate::base::features::RAISED_BY_CLIENTS;
+use crate::base::features::CLIENT_RAISABLE_LEVEL_MAX;
 use crate::cluster_state::enrollment::{Change, EnrollmentRequest};
 use crate::cluster_state::session::Proposal;
 use crate::node::context::Context;
@@ -52,7 +52,7 @@ impl Rank {
         match request {
             // A node that has asked for its own removal lists the members to learn the outcome.
             RemoteRequest::Members => Rank::Removed,
-            RemoteRequest::Propose(proposal) => Rank::to_propose(proposal),
+            RemoteRequest::Propose(proposal) => Rank::needed_for_proposal(proposal),
             RemoteRequest::Node(request) => Rank::needed_for_node_request(request),
             RemoteRequest::Query(_)
             | RemoteRequest::QueryStale(_)
@@ -114,14 +114,14 @@ impl Rank {
     /// Clients may change topics, except for the policy on unclean elections (`recovery`). They may raise the feature level as
     /// far as locks and watches need it, which succeeds only if all members support that level. Operators may also change nodes
     /// and reassignment plans. Only nodes report their own state, and only the controller makes its decisions.
-    pub(crate) fn to_propose(proposal: &Proposal) -> Rank {
+    pub(crate) fn needed_for_proposal(proposal: &Proposal) -> Rank {
         let Proposal::Metadata(command) = proposal else { return Rank::Client };
         match **command {
             Command::CreateTopic { .. }
             | Command::DeleteTopic { .. }
             | Command::AddPartitions { .. }
             | Command::ConfigureTopic { recovery: None, .. }
-            | Command::SetFeatureLevel { to: ..=RAISED_BY_CLIENTS, .. } => Rank::Client,
+            | Command::SetFeatureLevel { to: ..=CLIENT_RAISABLE_LEVEL_MAX, .. } => Rank::Client,
             Command::ConfigureTopic { .. }
             | Command::SetFeatureLevel { .. }
             | Command::FenceNode { reason: FenceReason::Operator, .. }

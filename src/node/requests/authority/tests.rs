@@ -136,7 +136,7 @@ impl Fixture {
         match reply {
             Reply::Rejected(Rejection::Forbidden) => F,
             Reply::Rejected(Rejection::Denied(_)) => D,
-            _ if reply.denied_question().is_some() => D,
+            _ if reply.exchange_denial_reason().is_some() => D,
             _ => S,
         }
     }

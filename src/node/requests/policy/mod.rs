@@ -45,7 +45,7 @@ impl LoggedPolicy {
         for entry in entries {
             let Some(command) = entry.command() else { continue };
             let index = entry.at.index;
-            let records_caller = CallerInfo::is_in(command);
+            let records_caller = CallerInfo::is_prefix_of(command);
             if records_caller {
                 self.is_in_use = true;
             }

@@ -39,7 +39,7 @@ fn ask<S: StateMachine>(
 
 fn change<S: StateMachine>(cluster: &mut Cluster<S>, by: &str, change: Change) -> Result<(), PolicyError> {
     let reply = ask(cluster, cluster.leader(), by, NodeRequest::ChangePolicy(change));
-    if let Some(error) = reply.node_answer() {
+    if let Some(error) = reply.decode_node_reply() {
         return Err(error);
     }
     assert_matches!(reply, Reply::Done { .. });

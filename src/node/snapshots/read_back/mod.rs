@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::application::state_machine::{Decoder, Frozen, RestoreError, Verified, catch_panic};
+use crate::application::state_machine::{Decoder, Frozen, RestoreError, VerifierReport, catch_panic};
 use crate::cluster_state::ledger::ClusterState;
 
 /// An immutable copy of a state, which another thread can encode.
@@ -26,9 +26,9 @@ pub(in crate::node) fn verify(
     verifier: Option<Decoder>,
     version: u16,
     encoded_state: &[u8],
-) -> Result<Verified, RestoreError> {
-    let Some(verifier) = verifier else { return Ok(Verified::default()) };
-    let decode = || verifier.decode(version, encoded_state).map(|decoded| Verified::of(&decoded));
+) -> Result<VerifierReport, RestoreError> {
+    let Some(verifier) = verifier else { return Ok(VerifierReport::default()) };
+    let decode = || verifier.decode(version, encoded_state).map(|decoded| VerifierReport::of(&decoded));
     match catch_panic(decode) {
         Ok(decode_result) => decode_result,
         Err(panic) => Err(RestoreError(format!("decoding the state panicked: {panic}"))),

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use self::burst::Burst;
 use crate::application::kv::KeyValue;
 use crate::application::rules::Rules;
-use crate::base::features::{SHARED_TIME, TIMERS};
+use crate::base::features::{TIME_ANNOUNCEMENTS, TIMERS};
 use crate::base::id::LogIndex;
 use crate::base::primitives::to_usize;
 use crate::base::time::Instant;
@@ -89,7 +89,7 @@ impl LeaseTimer {
 
     /// Returns whether queries, which followers also serve, may depend on the cluster time.
     fn queries_see_time(&self, cx: &Context) -> bool {
-        self.may_query_time && cx.metadata().feature_level() >= SHARED_TIME
+        self.may_query_time && cx.metadata().feature_level() >= TIME_ANNOUNCEMENTS
     }
 
     /// Returns whether the entries that this leader has appended for the time are on its disk.

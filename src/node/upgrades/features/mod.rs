@@ -40,7 +40,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::features::{BATCHED_FORWARDS, LEASE_READS, SIZED_RINGS};
+use crate::base::features::{BATCHED_FORWARDS, CONFIGURABLE_RING_SIZE, LEASE_READS};
 use crate::base::id::{LogIndex, NodeId};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
@@ -280,7 +280,7 @@ pub(in crate::node) fn check_level_raise(cx: &Context, proposal: &Proposal) -> R
 
 /// Proposes a higher feature level if all nodes support it. Fails if a member has not registered.
 ///
-/// Only a new cluster reaches [`SIZED_RINGS`] in this way, so this also sets the size of its hash ring.
+/// Only a new cluster reaches [`CONFIGURABLE_RING_SIZE`] in this way, so this also sets the size of its hash ring.
 fn try_to_raise_level(cx: &mut Context, target_level: u16) -> Result<RaiseOutcome, Rejection> {
     let raise_command = Command::SetFeatureLevel { from: cx.metadata().feature_level(), to: target_level };
     check_level_raise(cx, &Proposal::Metadata(Box::new(raise_command.clone())))?;
@@ -288,7 +288,7 @@ fn try_to_raise_level(cx: &mut Context, target_level: u16) -> Result<RaiseOutcom
         return Ok(RaiseOutcome::Unsupported);
     }
     if let Some(virtual_nodes) = cx.virtual_nodes
-        && target_level >= SIZED_RINGS
+        && target_level >= CONFIGURABLE_RING_SIZE
     {
         cx.propose_control_entry(ControlEntry::SizeRing(virtual_nodes));
     }

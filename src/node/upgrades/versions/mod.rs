@@ -316,7 +316,7 @@ impl BinaryVersions {
                 && (cx.raft.is_none() || binary.last_ignored_at.is_some_and(is_recent))
         };
         if let Some((peer, binary)) = self.peer_binaries.iter().find(|(_, binary)| is_problem(binary)) {
-            let reason = OtherRules::between(&binary.rules, &self.own).to_string();
+            let reason = OtherRules::name_mismatch(&binary.rules, &self.own).to_string();
             return Some(Refusal::NotTakenIn { peer: *peer, reason });
         }
         let (peer, _) =
@@ -340,7 +340,7 @@ impl BinaryVersions {
         let check_result = if binary.rules.is_same_machine(&self.own) {
             required_versions.try_for_each(|required_rules| binary.rules.check(required_rules))
         } else {
-            Err(OtherRules::between(&self.own, &binary.rules))
+            Err(OtherRules::name_mismatch(&self.own, &binary.rules))
         };
         let Err(mismatch) = check_result else { return Compatibility::Compatible };
         // The node may have been restarted with another binary, whose introduction was lost.
@@ -355,7 +355,7 @@ impl BinaryVersions {
     fn next_version_after(&self, cx: &Context, active_rules: Option<&RulesInForce>) -> NextVersion {
         let Some(membership) = cx.membership() else { return NextVersion::None };
         let member_rules: Vec<_> = membership.members().map(|node| self.rules_of(cx, node)).collect();
-        self.own.next(active_rules, &member_rules, is_new_cluster(cx))
+        self.own.next_version(active_rules, &member_rules, is_new_cluster(cx))
     }
 
     /// Appends the next version. A new cluster gets all later ones that its members support, too, each with an entry of
@@ -473,7 +473,7 @@ impl Part for BinaryVersions {
         self.next_check_at = cx.now + check_interval;
         // A node that is being added may not support the next version.
         let is_membership_settled =
-            cx.raft.as_ref().is_some_and(Raft::may_change) && cx.has_applied_voting_decisions();
+            cx.raft.as_ref().is_some_and(Raft::can_change_membership) && cx.has_applied_voting_decisions();
         if !is_membership_settled {
             return;
         }

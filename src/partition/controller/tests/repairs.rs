@@ -9,7 +9,7 @@ use crate::partition::spread::Racks;
 fn survivor(partitions: u32) -> World {
     let mut world = World::new(3, partitions);
     world.metadata.keep_only(world.index, id(1), &"node1:9093".parse().unwrap());
-    world.controller.connect_disks();
+    world.controller.enable_disk_queries();
     world.arrive(4);
     world
 }
@@ -21,7 +21,7 @@ fn in_racks(racks: &str) -> World {
         world.arrive(node);
         world.process(node).rack = Some(rack.to_string());
     }
-    world.controller.connect_disks();
+    world.controller.enable_disk_queries();
     world.pass(SECOND * 2);
     world.execute(Command::SetFeatureLevel { from: 1, to: FEATURE_LEVEL }).unwrap();
     world
@@ -30,7 +30,7 @@ fn in_racks(racks: &str) -> World {
 fn set_factor(world: &mut World, replicas: u16) {
     let (topic, record) = world.metadata.topic_named("t").unwrap();
     world.metadata.apply_factor_change(FactorChange { topic, version: record.version, replicas });
-    world.controller.search_soon(world.now);
+    world.controller.restart_search(world.now);
 }
 
 fn drain(world: &mut World, node: u64) {
@@ -51,7 +51,7 @@ fn crowded(world: &World) -> usize {
     world
         .metadata
         .all_partitions()
-        .filter(|(_, partition)| racks.crowding(&partition.replicas).is_some())
+        .filter(|(_, partition)| racks.find_crowded_rack(&partition.replicas).is_some())
         .count()
 }
 
@@ -221,13 +221,13 @@ fn copy_is_not_canceled_for_a_stall_while_the_metadata_lags() {
     set_factor(&mut world, 4);
     world.pass(SECOND * 5);
     let index = LogIndex::new;
-    world.controller.record_indexes(world.now, index(1), index(2));
+    world.controller.record_apply_lag(world.now, index(1), index(2));
     world.pass(SECOND * 70);
-    world.controller.record_indexes(world.now, index(2), index(3));
+    world.controller.record_apply_lag(world.now, index(2), index(3));
     world.pass(SECOND * 2);
     assert_eq!(additions(&world), 1);
     // It still lags, but has all that was committed when the patience ended.
-    world.controller.record_indexes(world.now, index(3), index(4));
+    world.controller.record_apply_lag(world.now, index(3), index(4));
     world.pass(SECOND * 2);
     assert_eq!(additions(&world), 0);
 }

@@ -35,7 +35,9 @@ impl World {
 
     pub(super) fn exchanged(&mut self) -> Vec<Vec<(u64, Result<Answer, PartitionRequestError>)>> {
         let leader = &mut self.hosts.get_mut(&id(1)).unwrap().replicas;
-        core::iter::from_fn(|| leader.poll_exchanged(|_, _| true)).map(|(_, reply)| reply.answers).collect()
+        core::iter::from_fn(|| leader.poll_exchange_reply(|_, _| true))
+            .map(|(_, reply)| reply.answers)
+            .collect()
     }
 }
 
@@ -79,7 +81,7 @@ fn batch_without_bytes_is_withheld_from_a_caller_that_has_lost_its_access() {
     world.produce(1, 0, &[""]);
     world.sleep(100);
     let leader = &mut world.hosts.get_mut(&id(1)).unwrap().replicas;
-    let (_, reply) = leader.poll_exchanged(|_, _| false).unwrap();
+    let (_, reply) = leader.poll_exchange_reply(|_, _| false).unwrap();
     assert_eq!(reply.answers, [(0, Err(PartitionRequestError::Busy))]);
 }
 

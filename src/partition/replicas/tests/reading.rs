@@ -153,7 +153,7 @@ fn deletion_reaches_the_start_of_an_unreadable_batch() {
     let leader = &mut world.hosts.get_mut(&id(1)).unwrap().replicas;
     leader.delete(world.now, partition, request_id, Offset::new(2)).unwrap();
     let [(read, _)] = reads(&mut world)[..] else { panic!("one read") };
-    world.hosts.get_mut(&id(1)).unwrap().replicas.handle_unreadable(read);
+    world.hosts.get_mut(&id(1)).unwrap().replicas.handle_read_failure(read);
     world.sleep(1000);
     assert_eq!(world.starts(), [2; 3]);
     assert!(world.replies[&request_id].is_ok());
@@ -176,7 +176,7 @@ fn leader_gathers_a_limited_number_of_batches_for_a_follower_without_exchanges()
         let partition = world.partition(0);
         let leader = &mut world.hosts.get_mut(&id(1)).unwrap().replicas;
         let fetch = leader.hosted[&partition].parked[&id(2)].fetch;
-        leader.windows.on_chunk_sent(id(2), partition, fetch, fetch.at, flow::BYTES_MAX);
+        leader.windows.on_chunk_sent(id(2), partition, fetch, fetch.at, flow::WINDOW_BYTES_MAX);
         leader.windows.on_fetch(world.now, id(2), partition, fetch, true);
         let [(read, what)] = reads(&mut world)[..] else { panic!("one read") };
         let host = world.hosts.get_mut(&id(1)).unwrap();

@@ -221,8 +221,8 @@ impl World {
         self.set_disk_full(node, true);
     }
 
-    fn take_deleted(&mut self, node: u64) -> u64 {
-        self.hosts.get_mut(&id(node)).unwrap().replicas.take_deleted()
+    fn take_deleted_bytes(&mut self, node: u64) -> u64 {
+        self.hosts.get_mut(&id(node)).unwrap().replicas.take_deleted_bytes()
     }
 }
 
@@ -236,7 +236,7 @@ fn followers_with_full_disks_trim_to_leader_log_start() {
         world.keep(bytes, seconds);
         world.pass(200);
         assert_eq!(world.starts(), [start; 3]);
-        assert_eq!([2, 3].map(|node| world.take_deleted(node)), [start * BATCH; 2]);
+        assert_eq!([2, 3].map(|node| world.take_deleted_bytes(node)), [start * BATCH; 2]);
         for node in [2, 3] {
             world.set_disk_full(node, false);
         }
@@ -263,7 +263,7 @@ fn follower_with_full_disk_gets_no_records_and_resets_expired_log() {
     world.keep(Some(2 * BATCH), None);
     world.pass(200);
     assert_eq!((world.starts(), world.in_sync(0)), (vec![13; 3], 2));
-    assert_eq!(world.take_deleted(3), 10 * BATCH);
+    assert_eq!(world.take_deleted_bytes(3), 10 * BATCH);
     world.set_disk_full(3, false);
     world.run();
     assert_eq!(world.in_sync(0), 3);

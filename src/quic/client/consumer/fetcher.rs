@@ -74,14 +74,14 @@ pub(super) async fn wait_for_read(
 }
 
 fn read_timeout(target: &TargetPartition, question: &Question) -> Duration {
-    let wait_for_records = question.consume().map_or(Duration::ZERO, |consume| consume.wait);
+    let wait_for_records = question.as_consume().map_or(Duration::ZERO, |consume| consume.wait);
     target.manager.client().request_timeout() + wait_for_records
 }
 
 /// Returns whether an earlier read can answer `question`: it has the same kind and offset, and waits no longer.
 fn can_reuse(earlier_question: &Question, question: &Question) -> bool {
-    let Some(earlier_read) = earlier_question.consume() else { return false };
-    let Some(read) = question.consume() else { return false };
+    let Some(earlier_read) = earlier_question.as_consume() else { return false };
+    let Some(read) = question.as_consume() else { return false };
     let is_same_kind = discriminant(earlier_question) == discriminant(question);
     is_same_kind && earlier_read.from == read.from && earlier_read.wait <= read.wait
 }

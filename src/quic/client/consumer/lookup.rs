@@ -165,7 +165,7 @@ impl Consumer {
         let _write_guard = client.begin_write().await.map_err(PartitionError::from)?;
         let deadline = client.now() + client.request_timeout();
         // Only the leader against whose log the position was validated may delete. `None` allows any leader.
-        let mut validated_epoch = match self.reader.checked_in() {
+        let mut validated_epoch = match self.reader.validated_epoch() {
             Some(epoch) => Some(epoch),
             None => self.validate_position().await?,
         };
@@ -220,7 +220,7 @@ impl Consumer {
                 },
             }
         }
-        Ok(scratch_consumer.reader.checked_in())
+        Ok(scratch_consumer.reader.validated_epoch())
     }
 
     /// Sends a request to the current leader, whatever its epoch.

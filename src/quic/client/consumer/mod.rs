@@ -393,7 +393,7 @@ impl Consumer {
         decode: DecodeBatch<T>,
     ) -> Result<Option<Vec<T>>, ConsumeFailure> {
         let question = self.next_question(bytes_max, wait);
-        let consume_request = question.consume().copied();
+        let consume_request = question.as_consume().copied();
         // A reader with a position detects a recreated topic itself.
         let expected_partition = if self.position().is_none() { self.partition_id } else { None };
         let validated_offset = if self.is_checked() { self.reader.offset() } else { None };

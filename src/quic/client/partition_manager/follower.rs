@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock, RwLock};
 
 use tokio::time::sleep;
 
-use crate::base::features::SIZED_RINGS;
+use crate::base::features::CONFIGURABLE_RING_SIZE;
 use crate::base::id::LogIndex;
 use crate::base::primitives::unpoisoned;
 use crate::client::ClientError;
@@ -77,14 +77,14 @@ impl MetadataFollower {
         }
     }
 
-    /// Asks for the size of the hash ring, unless it is known. Below feature level `SIZED_RINGS`, the size is not final, and this
+    /// Asks for the size of the hash ring, unless it is known. Below feature level `CONFIGURABLE_RING_SIZE`, the size is not final, and this
     /// does nothing.
     pub(super) async fn fetch_ring_size(&self) -> Result<(), ClientError> {
         let feature_level = unpoisoned(self.local_copy.read()).metadata.feature_level();
-        if self.ring_size.get().is_none() && feature_level >= SIZED_RINGS {
+        if self.ring_size.get().is_none() && feature_level >= CONFIGURABLE_RING_SIZE {
             let reply = self.client.call(|| NodeRequest::VirtualNodes.into()).await?;
             let prescribed_count: Option<u32> =
-                reply.node_answer().ok_or_else(|| ClientError::unexpected(&reply))?;
+                reply.decode_node_reply().ok_or_else(|| ClientError::unexpected(&reply))?;
             let ring_size = match prescribed_count {
                 Some(virtual_nodes) => RingSize::Prescribed { virtual_nodes },
                 None => RingSize::ChosenByClient,

@@ -66,7 +66,7 @@ impl PartitionManager {
     pub async fn moves(&self) -> Result<MoveList, ClientError> {
         let reply = self.client.call(|| NodeRequest::Moves.into()).await?;
         reply
-            .node_answer()
+            .decode_node_reply()
             .ok_or_else(|| ClientError::NotUpgraded("it needs release 0.1.5 on all nodes".to_owned()))
     }
 }

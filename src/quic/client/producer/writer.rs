@@ -197,7 +197,7 @@ impl Writer {
         }
         let has_failed = self.in_flight.iter().any(|batch| batch.request.has_failed());
         let bytes_in_flight: usize = self.in_flight.iter().map(|batch| batch.bytes).sum();
-        !has_failed && bytes_in_flight < self.window.limit()
+        !has_failed && bytes_in_flight < self.window.limit_bytes()
     }
 
     /// Removes up to `batch_bytes` of records from the open batch, and returns those that could be claimed.

@@ -115,7 +115,7 @@ impl State {
     fn reply(&mut self, request: &Request) -> Option<Reply> {
         if let Some(exchange) = request.exchange() {
             let answers = vec![(exchange.questions.first()?.0, self.answers.pop_front()?)];
-            return Some(Reply::of_exchanged(&Exchanged {
+            return Some(Reply::from_exchange_reply(&Exchanged {
                 cluster: ClusterId::new(1),
                 mailbox: (None, 0),
                 answers,

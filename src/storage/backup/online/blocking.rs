@@ -10,9 +10,9 @@ use std::hash::RandomState;
 use std::io::{self, Write};
 use std::sync::{Mutex, MutexGuard};
 
-use super::cluster::{BoxFuture, Cluster};
+use super::cluster::{BoxFuture, ClusterClient};
 use super::error::OnlineBackupError;
-use super::log_copy::{Copier, LogCopy, Replicas, StepResult};
+use super::log_copy::{LogCopy, ReplicaSet, StepResult, StepRunner};
 use super::output::Sink;
 use crate::base::id::{ClusterName, LogIndex, PeerName};
 use crate::base::primitives::lock;
@@ -88,7 +88,7 @@ impl BlockingClient<'_> {
     /// Reads the metadata and its log index from any node, with retries.
     fn read_metadata(&self) -> Result<(LogIndex, Metadata), ClientError> {
         let mut call = Call::new(&Request::Metadata, self.now() + REQUEST_TIMEOUT);
-        let mut backoff_rng = Seed::new(self.random_key()).stream("client backoff", BACKOFF_STREAM_INDEX);
+        let mut backoff_rng = Seed::new(self.random_u64()).stream("client backoff", BACKOFF_STREAM_INDEX);
         loop {
             let address = call.begin(self.now(), &mut self.nodes())?;
             let outcome = self.send(&address, Request::Metadata, METADATA_ATTEMPT_TIMEOUT);
@@ -110,7 +110,7 @@ impl BlockingClient<'_> {
     }
 }
 
-impl Cluster for BlockingClient<'_> {
+impl ClusterClient for BlockingClient<'_> {
     fn name(&self) -> ClusterName {
         self.cluster_name.clone()
     }
@@ -127,7 +127,7 @@ impl Cluster for BlockingClient<'_> {
         lock(&self.nodes)
     }
 
-    fn random_key(&self) -> u64 {
+    fn random_u64(&self) -> u64 {
         // The standard library gives each hasher a random key, so the hash of any value is random.
         RandomState::new().hash_one(())
     }
@@ -159,14 +159,14 @@ impl Cluster for BlockingClient<'_> {
     }
 }
 
-impl Copier for BlockingClient<'_> {
-    fn step(&self, copy: LogCopy, replicas: Replicas) -> BoxFuture<'_, io::Result<StepResult>> {
-        Box::pin(async move { Ok(copy.into_step(self, replicas).await) })
+impl StepRunner for BlockingClient<'_> {
+    fn step(&self, copy: LogCopy, replicas: ReplicaSet) -> BoxFuture<'_, io::Result<StepResult>> {
+        Box::pin(async move { Ok(copy.run_step(self, replicas).await) })
     }
 }
 
 impl Sink for &mut (dyn Write + Send) {
-    fn put(&mut self, bytes: Vec<u8>) -> BoxFuture<'_, io::Result<()>> {
+    fn write_chunk(&mut self, bytes: Vec<u8>) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(ready(self.write_all(&bytes)))
     }
 }

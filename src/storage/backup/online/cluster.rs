@@ -13,7 +13,7 @@ use crate::partition::metadata::Metadata;
 pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A client of the cluster that is backed up.
-pub(crate) trait Cluster: Sync {
+pub(crate) trait ClusterClient: Sync {
     fn name(&self) -> ClusterName;
     fn now(&self) -> Instant;
     /// Returns the time for which a request, or the copy of an unavailable partition, is retried.
@@ -21,7 +21,7 @@ pub(crate) trait Cluster: Sync {
     /// Locks the client's list of the nodes that it may ask.
     fn nodes(&self) -> MutexGuard<'_, Nodes>;
     /// Returns a random number, such as the key by which a node identifies this backup's export of its state.
-    fn random_key(&self) -> u64;
+    fn random_u64(&self) -> u64;
     fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()>;
     /// Sends a request to one node, once, and waits for the reply for at most `timeout`.
     fn attempt<'a>(

@@ -13,7 +13,7 @@ use std::io;
 
 use bytes::Bytes;
 
-use super::cluster::{BoxFuture, Cluster};
+use super::cluster::{BoxFuture, ClusterClient};
 use crate::base::id::{LeaderEpoch, Offset, PartitionId, PeerName};
 use crate::base::primitives::saturating_u32;
 use crate::base::time::{Instant, WallSeconds};
@@ -41,7 +41,7 @@ const INITIAL_LEADER_EPOCH: LeaderEpoch = LeaderEpoch::new(1);
 const UNKNOWN_END: Offset = Offset::new(u64::MAX);
 
 /// The replicas of a partition in one leader epoch.
-pub(crate) struct Replicas {
+pub(crate) struct ReplicaSet {
     pub(super) partition: PartitionId,
     pub(super) epoch: LeaderEpoch,
     pub(super) leader: PeerName,
@@ -52,17 +52,17 @@ pub(crate) struct Replicas {
 
 /// Reads from the replicas of a partition.
 struct ReplicaReader<'a> {
-    client: &'a dyn Cluster,
-    replicas: Replicas,
+    client: &'a dyn ClusterClient,
+    replicas: ReplicaSet,
 }
 
 /// A client that copies several logs at a time.
-pub(crate) trait Copier: Cluster {
-    /// Starts [`LogCopy::into_step`]. If possible, the step runs in the background, so that a slow output does not stall it.
-    fn step(&self, copy: LogCopy, replicas: Replicas) -> BoxFuture<'_, io::Result<StepResult>>;
+pub(crate) trait StepRunner: ClusterClient {
+    /// Starts [`LogCopy::run_step`]. If possible, the step runs in the background, so that a slow output does not stall it.
+    fn step(&self, copy: LogCopy, replicas: ReplicaSet) -> BoxFuture<'_, io::Result<StepResult>>;
 }
 
-/// The result of [`LogCopy::into_step`].
+/// The result of [`LogCopy::run_step`].
 pub(crate) struct StepResult {
     /// The copy after the step.
     pub(super) copy: LogCopy,
@@ -123,7 +123,7 @@ impl LogCopy {
     }
 
     /// Aligns the copy with the leader, or copies the next batches. After an error, the copy is unchanged or starts over.
-    pub(crate) async fn into_step(mut self, client: &dyn Cluster, replicas: Replicas) -> StepResult {
+    pub(crate) async fn run_step(mut self, client: &dyn ClusterClient, replicas: ReplicaSet) -> StepResult {
         let changes = self.step(&ReplicaReader { client, replicas }).await;
         StepResult { copy: self, changes }
     }
@@ -403,7 +403,8 @@ mod tests {
         tokio::time::advance(REPAIR_WAIT).await;
         let epoch = LeaderEpoch::new(epoch);
         let leader = address(id(1));
-        let replicas = Replicas { partition: PARTITION, epoch, leader, followers: Vec::new(), read_bytes: 1 };
+        let replicas =
+            ReplicaSet { partition: PARTITION, epoch, leader, followers: Vec::new(), read_bytes: 1 };
         copy.step(&ReplicaReader { client: &client, replicas }).await
     }
 

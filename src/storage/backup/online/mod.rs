@@ -30,7 +30,7 @@ mod output;
 mod records;
 mod state;
 
-use self::log_copy::Copier;
+use self::log_copy::StepRunner;
 use super::format::{BackupFrame, Format, Writer};
 use super::{Contents, OnGap, Report};
 use crate::node::Owner;
@@ -41,7 +41,7 @@ pub(crate) use self::output::Sink;
 
 /// Writes a backup of the cluster to `sink`.
 pub(crate) async fn copy(
-    client: &dyn Copier,
+    client: &dyn StepRunner,
     sink: &mut dyn Sink,
     on_gap: OnGap,
 ) -> Result<Report, OnlineBackupError> {

@@ -7,7 +7,7 @@ use crate::storage::backup::format::Writer;
 
 /// Receives the bytes of a backup. It waits for a slow writer, which bounds the memory.
 pub(crate) trait Sink: Send {
-    fn put(&mut self, bytes: Vec<u8>) -> BoxFuture<'_, io::Result<()>>;
+    fn write_chunk(&mut self, bytes: Vec<u8>) -> BoxFuture<'_, io::Result<()>>;
 }
 
 /// Encodes a backup.
@@ -22,6 +22,6 @@ impl Output<'_> {
         if self.writer.out.is_empty() {
             return Ok(());
         }
-        self.sink.put(core::mem::take(&mut self.writer.out)).await
+        self.sink.write_chunk(core::mem::take(&mut self.writer.out)).await
     }
 }

@@ -9,7 +9,7 @@ use std::io;
 
 use super::cluster::BoxFuture;
 use super::error::OnlineBackupError;
-use super::log_copy::{Copier, CopyError, LogCopy, Replicas, StepResult};
+use super::log_copy::{CopyError, LogCopy, ReplicaSet, StepResult, StepRunner};
 use super::output::Output;
 use crate::base::first::take_first_ready;
 use crate::base::id::{LogIndex, NodeId, PartitionId, TopicId};
@@ -50,7 +50,7 @@ struct Priority {
 
 /// Schedules the steps of all [`LogCopy`]s.
 struct RecordCopier<'a> {
-    client: &'a dyn Copier,
+    client: &'a dyn StepRunner,
     on_gap: OnGap,
     metadata: Metadata,
     /// Maximum size of one read.
@@ -66,7 +66,7 @@ struct RecordCopier<'a> {
 
 /// Copies the records of the topics that were created up to `last_index`, the last Raft entry in the backup.
 pub(super) async fn copy(
-    client: &dyn Copier,
+    client: &dyn StepRunner,
     last_index: LogIndex,
     on_gap: OnGap,
     output: &mut Output<'_>,
@@ -170,7 +170,7 @@ impl RecordCopier<'_> {
         let followers = follower_ids.filter_map(address_of).collect();
         let epoch = state.leader_epoch;
         let read_bytes = self.read_bytes;
-        let replicas = Replicas { partition: copy.partition, epoch, leader, followers, read_bytes };
+        let replicas = ReplicaSet { partition: copy.partition, epoch, leader, followers, read_bytes };
         self.running_steps.push(self.client.step(copy, replicas));
         Ok(())
     }

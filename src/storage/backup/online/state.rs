@@ -7,14 +7,14 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
-use super::cluster::Cluster;
+use super::cluster::ClusterClient;
 use super::error::OnlineBackupError;
 use super::output::Output;
 use crate::application::access::DenialKind;
 use crate::base::codec;
 use crate::base::id::{LogIndex, PeerName};
 use crate::client::{Call, ClientError, Failure, Next};
-use crate::node::backup::data::{ExportRequest, ExportResult, Source, StatePart};
+use crate::node::backup::data::{ExportRequest, ExportResult, ExportSource, StatePart};
 use crate::node::protocol::request::NodeRequest;
 use crate::node::{Health, Owner, Rejection, Reply, Request};
 use crate::raft::{HardState, Snapshot};
@@ -28,21 +28,21 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// An export that a node has begun.
 pub(super) struct Export<'a> {
-    client: &'a dyn Cluster,
+    client: &'a dyn ClusterClient,
     address: PeerName,
     /// Random number by which the requests name this export.
     key: u64,
     /// The Raft state of the exporting node when the export began.
-    pub(super) source: Source,
+    pub(super) source: ExportSource,
 }
 
 impl Export<'_> {
     /// Begins an export on any node that supports it and has the entry at `index_min`.
     pub(super) async fn begin(
-        client: &dyn Cluster,
+        client: &dyn ClusterClient,
         index_min: LogIndex,
     ) -> Result<Export<'_>, OnlineBackupError> {
-        let key = client.random_key();
+        let key = client.random_u64();
         let request = Request::from(NodeRequest::Export(key, ExportRequest::Begin { includes: index_min }));
         let mut call = Call::new(&request, client.now() + client.request_timeout());
         // The last node that was too old to support backups.
@@ -64,7 +64,7 @@ impl Export<'_> {
             let next_action = call.answered(client.now(), &address, outcome, &mut client.nodes());
             match next_action {
                 Next::Done(Ok(reply)) => {
-                    let source_result = match reply.exported() {
+                    let source_result = match reply.decode_export_reply() {
                         Some((ExportResult::Opened, data)) => {
                             codec::decode(&data).map_err(|error| error.to_string())
                         }
@@ -92,8 +92,9 @@ impl Export<'_> {
 
     /// Copies the snapshot, the entries and the database.
     pub(super) async fn copy(&self, owner: &Owner, output: &mut Output<'_>) -> Result<(), OnlineBackupError> {
-        let Source { standing, snapshot: snapshot_position, membership, term, last: last_index, .. } =
-            self.source.clone();
+        let ExportSource {
+            standing, snapshot: snapshot_position, membership, term, last: last_index, ..
+        } = self.source.clone();
         // The head has neither the snapshot's state nor the entries, which get frames of their own.
         let snapshot = Snapshot { at: snapshot_position, membership, state: Bytes::new() };
         let hard_state = HardState { term, vote: None, commit: last_index };
@@ -141,7 +142,7 @@ impl Export<'_> {
         loop {
             let reply = self.read_fragment(*next_fragment_number).await?;
             *next_fragment_number += 1;
-            match reply.exported() {
+            match reply.decode_export_reply() {
                 Some((ExportResult::Fragment { ends_part }, data)) => {
                     part.extend_from_slice(&data);
                     if ends_part {
@@ -181,19 +182,19 @@ impl Export<'_> {
 
 /// Sends a request about an export. Returns `None` if the node's release does not support exports.
 async fn request_if_supported(
-    client: &dyn Cluster,
+    client: &dyn ClusterClient,
     address: &PeerName,
     request: Request,
 ) -> Option<Result<Reply, Failure>> {
     let timeout = ATTEMPT_TIMEOUT.min(client.request_timeout());
     // A health request probes the release first: one too old to report its health would pass the export request to its state machine.
     match client.attempt(address, NodeRequest::Health.into(), timeout).await {
-        Ok(reply @ Reply::Answer { .. }) if Health::of_reply(&reply).is_none() => return None,
+        Ok(reply @ Reply::Answer { .. }) if Health::from_reply(&reply).is_none() => return None,
         Ok(Reply::Answer { .. }) => {}
         rejection_or_failure => return Some(rejection_or_failure),
     }
     match client.attempt(address, request, timeout).await {
-        Ok(reply @ Reply::Answer { .. }) if reply.exported().is_none() => None,
+        Ok(reply @ Reply::Answer { .. }) if reply.decode_export_reply().is_none() => None,
         outcome => Some(outcome),
     }
 }

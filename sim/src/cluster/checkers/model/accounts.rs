@@ -24,16 +24,21 @@ pub(crate) struct Accounts {
     ledger_version_min: u16,
     pub(crate) ledger: Ledger<LATEST_RELEASE>,
     /// The log index of the last command, that command, and its result.
-    pub(crate) last: Option<(LogIndex, Command, u64)>,
+    pub(crate) last_command: Option<(LogIndex, Command, u64)>,
     /// Deadlines of the alarms, in cluster time. Those that have passed may have fired, and the others must be pending.
-    pub(crate) deadlines: BTreeSet<Duration>,
+    pub(crate) alarm_deadlines: BTreeSet<Duration>,
 }
 
 impl Accounts {
     pub(super) fn new(program: Program) -> Accounts {
         // `MapUpgrade` has only the key-value store at version 1, and its upgrade adds the ledger.
         let ledger_version_min = if program == Program::MapUpgrade { 2 } else { 1 };
-        Accounts { ledger_version_min, ledger: Ledger::default(), last: None, deadlines: BTreeSet::new() }
+        Accounts {
+            ledger_version_min,
+            ledger: Ledger::default(),
+            last_command: None,
+            alarm_deadlines: BTreeSet::new(),
+        }
     }
 
     /// Decodes a command. Returns `None` if it is not for the ledger, or needs a later version than the cluster had.
@@ -57,12 +62,12 @@ impl Accounts {
         if let Command::Alarm(delay_ms) = &command
             && let Some(cluster_time) = cluster_time
         {
-            self.deadlines.retain(|deadline| *deadline >= cluster_time);
-            self.deadlines.insert(cluster_time + Duration::from_millis(*delay_ms));
+            self.alarm_deadlines.retain(|deadline| *deadline >= cluster_time);
+            self.alarm_deadlines.insert(cluster_time + Duration::from_millis(*delay_ms));
         }
         let mut context = Context::new(executed.index, FEATURE_LEVEL);
         context.version = executed.version;
         let result = self.ledger.apply(&context, command.clone());
-        self.last = Some((executed.index, command, result));
+        self.last_command = Some((executed.index, command, result));
     }
 }

@@ -31,7 +31,7 @@ use self::accounts::Accounts;
 pub(crate) use self::claim::{Claim, When};
 pub(crate) use self::state::State;
 use self::tokens::Enrollment;
-pub(crate) use self::topics::{DRAIN_BLOCKS_REPLICAS, FACTOR_CHANGES, Topics};
+pub(crate) use self::topics::{DRAIN_BLOCKS_REPLICAS_LEVEL, FACTOR_CHANGE_LEVEL, Topics};
 use super::coordination::Coordination;
 use super::state_machine_safety::StateMachineSafety;
 use super::{Rule, Verdict, broken};

@@ -26,7 +26,7 @@ pub(crate) struct State {
     /// The last applied entry.
     pub(crate) entry: Entry,
     /// The metadata command in `entry` and its result, if there is one.
-    pub(crate) ordered: Option<Arc<Ordered>>,
+    pub(crate) metadata_command: Option<Arc<Ordered>>,
     /// Cluster time.
     pub(crate) time: Duration,
     pub(crate) members: Arc<Membership>,
@@ -55,7 +55,7 @@ impl State {
     ) -> State {
         State {
             entry,
-            ordered: metadata_command.cloned().map(Arc::new),
+            metadata_command: metadata_command.cloned().map(Arc::new),
             time: cluster_state.time().elapsed(),
             members: Arc::default(),
             metadata: Arc::new(cluster_state.metadata().clone()),
@@ -78,7 +78,7 @@ impl State {
     ) -> (State, Verdict) {
         let time = cluster_state.time().elapsed();
         let mut next =
-            State { entry, ordered: metadata_command.cloned().map(Arc::new), time, ..self.clone() };
+            State { entry, metadata_command: metadata_command.cloned().map(Arc::new), time, ..self.clone() };
         if *next.policy != *cluster_state.policy() {
             next.policy = Arc::new(cluster_state.policy().clone());
         }

@@ -100,7 +100,7 @@ pub(super) fn decode_change(entry: &[u8]) -> Option<Change> {
 
 impl Enrollment {
     pub(crate) fn token(&self, public_id: &str) -> Option<&Token> {
-        self.tokens.iter().find(|(key, _)| id_of(key) == public_id).map(|(_, token)| token)
+        self.tokens.iter().find(|(key, _)| public_id_of(key) == public_id).map(|(_, token)| token)
     }
 
     /// Applies a change at the cluster time `now`. Returns `false` only if a table had no capacity for it.
@@ -140,7 +140,8 @@ impl Enrollment {
                 }
             }
             Change::Revoke(public_id) => {
-                if let Some((key, token)) = self.tokens.iter_mut().find(|(key, _)| id_of(key) == public_id)
+                if let Some((key, token)) =
+                    self.tokens.iter_mut().find(|(key, _)| public_id_of(key) == public_id)
                     && !token.is_revoked
                 {
                     token.is_revoked = true;
@@ -175,6 +176,6 @@ impl Enrollment {
 }
 
 /// Returns the public ID of a token: the first four bytes of its key, in hex.
-pub(crate) fn id_of(key: &Key) -> String {
+pub(crate) fn public_id_of(key: &Key) -> String {
     key[..4].iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -14,9 +14,9 @@ use rivven_cluster::sorted_map::SortedMap;
 use crate::cluster::checkers::{Rule, Verdict, broken};
 
 /// Feature level from which the replication factor of a topic can change.
-pub(crate) const FACTOR_CHANGES: u16 = 7;
+pub(crate) const FACTOR_CHANGE_LEVEL: u16 = 7;
 /// Feature level from which a draining node gets no new replicas.
-pub(crate) const DRAIN_BLOCKS_REPLICAS: u16 = 7;
+pub(crate) const DRAIN_BLOCKS_REPLICAS_LEVEL: u16 = 7;
 /// Feature level from which a minority of new replicas may be on inactive nodes.
 const INACTIVE_REPLICAS_LEVEL: u16 = 7;
 /// Maximum length of a topic name, as in Kafka.
@@ -31,8 +31,7 @@ pub(crate) struct Topic {
     pub(crate) spec: TopicSpec,
     /// Starts at 1, and grows with each change of `spec`.
     pub(crate) version: u32,
-    /// Number of partitions.
-    pub(crate) partitions: usize,
+    pub(crate) partition_count: usize,
 }
 
 impl Topics {
@@ -41,7 +40,7 @@ impl Topics {
         let to_model = |library_topic: &metadata::Topic| Topic {
             spec: library_topic.spec.clone(),
             version: library_topic.version,
-            partitions: library_topic.partitions.len(),
+            partition_count: library_topic.partitions.len(),
         };
         Topics(metadata.topics().map(|(id, library_topic)| (id, to_model(library_topic))).collect())
     }
@@ -54,7 +53,7 @@ impl Topics {
         self.0.get(&id)
     }
 
-    pub(crate) fn named(&self, name: &str) -> Option<(TopicId, &Topic)> {
+    pub(crate) fn find_by_name(&self, name: &str) -> Option<(TopicId, &Topic)> {
         self.0.iter().find(|(_, topic)| topic.spec.name == name).map(|(id, topic)| (*id, topic))
     }
 
@@ -133,7 +132,7 @@ impl Topics {
         });
         let library_topics = Topics::of(metadata);
         if outcome == Some(Outcome::Changed)
-            && metadata.feature_level() >= FACTOR_CHANGES
+            && metadata.feature_level() >= FACTOR_CHANGE_LEVEL
             && library_topics == *self
         {
             return Ok(());
@@ -151,7 +150,7 @@ impl Topics {
             Command::CreateTopic { spec, assignments } => match refusal {
                 Refusal::TopicName(name) => *name == spec.name && !is_valid_name(name),
                 Refusal::TopicExists(id) => {
-                    self.named(&spec.name).is_some_and(|(existing_id, _)| existing_id == *id)
+                    self.find_by_name(&spec.name).is_some_and(|(existing_id, _)| existing_id == *id)
                 }
                 Refusal::MinInSync { .. } => is_valid_min_in_sync_refusal(refusal, spec.min_in_sync, spec),
                 _ => is_valid_placement_refusal(refusal, spec, assignments, metadata),
@@ -160,7 +159,8 @@ impl Topics {
             Command::AddPartitions { topic: id, from: previous_count, assignments } => {
                 let Some(topic) = self.get(*id) else { return *refusal == Refusal::TopicUnknown(*id) };
                 if let Refusal::PartitionCountStale { current: current_count } = refusal {
-                    return to_usize(*current_count) == topic.partitions && current_count != previous_count;
+                    return to_usize(*current_count) == topic.partition_count
+                        && current_count != previous_count;
                 }
                 is_valid_placement_refusal(refusal, &topic.spec, assignments, metadata)
             }
@@ -184,15 +184,15 @@ impl Topics {
         metadata: &Metadata,
     ) -> Option<Outcome> {
         let partition_count = assignments.len();
-        if let Some((existing_id, topic)) = self.named(&spec.name) {
+        if let Some((existing_id, topic)) = self.find_by_name(&spec.name) {
             // Creating the same topic again is idempotent.
-            let is_same_topic = topic.spec == *spec && topic.partitions == partition_count;
+            let is_same_topic = topic.spec == *spec && topic.partition_count == partition_count;
             return is_same_topic.then_some(Outcome::Created(existing_id));
         }
         if !is_valid_spec(spec) || !can_place(spec, assignments, metadata) {
             return None;
         }
-        self.0.insert(id, Topic { spec: spec.clone(), version: 1, partitions: partition_count });
+        self.0.insert(id, Topic { spec: spec.clone(), version: 1, partition_count });
         Some(Outcome::Created(id))
     }
 }
@@ -205,10 +205,10 @@ impl Topic {
         assignments: &[Vec<NodeId>],
         metadata: &Metadata,
     ) -> Option<Outcome> {
-        if self.partitions != to_usize(previous_count) || !can_place(&self.spec, assignments, metadata) {
+        if self.partition_count != to_usize(previous_count) || !can_place(&self.spec, assignments, metadata) {
             return None;
         }
-        self.partitions += assignments.len();
+        self.partition_count += assignments.len();
         Some(Outcome::Changed)
     }
 
@@ -241,7 +241,7 @@ fn is_valid_name(name: &str) -> bool {
 /// Checks that a node is registered, and that no drain keeps new replicas from it.
 fn accepts_replicas(metadata: &Metadata, node: NodeId) -> bool {
     let Some(registration) = metadata.node(node) else { return false };
-    !registration.is_draining || metadata.feature_level() < DRAIN_BLOCKS_REPLICAS
+    !registration.is_draining || metadata.feature_level() < DRAIN_BLOCKS_REPLICAS_LEVEL
 }
 
 /// Checks that each assignment has the right number of distinct nodes, and that enough of them are active.

@@ -22,14 +22,15 @@ impl Records {
     pub fn check_backup(&self, restored: &Restored, newest_metadata: Option<&Metadata>) -> Verdict {
         let violation =
             |description: String| broken(Rule::Survivor, format!("a backup of the cluster {description}"));
-        if restored.last < self.committed_at_backup_start.index {
+        if restored.last_index < self.committed_at_backup_start.index {
             return violation(format!(
                 "ends at index {}, before {}",
-                restored.last, self.committed_at_backup_start.index
+                restored.last_index, self.committed_at_backup_start.index
             ));
         }
         for (id, committed_end) in &self.committed_at_backup_start.ends {
-            let may_lack_records = restored.gaps.contains(id) || self.unclean_partitions.contains(id);
+            let may_lack_records =
+                restored.incomplete_partitions.contains(id) || self.unclean_partitions.contains(id);
             if may_lack_records {
                 continue;
             }

@@ -13,13 +13,13 @@ pub struct Restored {
     /// Its ID.
     pub node: NodeId,
     /// Last index of the backup.
-    pub last: LogIndex,
+    pub last_index: LogIndex,
     /// Its metadata.
     pub metadata: Metadata,
     /// Its partition logs.
     pub logs: Logs<Bytes>,
     /// Partitions that the backup has reported as incomplete.
-    pub gaps: BTreeSet<PartitionId>,
+    pub incomplete_partitions: BTreeSet<PartitionId>,
 }
 
 /// What was committed when a backup began.

@@ -14,7 +14,7 @@ use rivven_cluster::kv::{
 };
 use rivven_cluster::sorted_map::SortedMap;
 
-pub use self::model::Applied;
+pub use self::model::CommandContext;
 pub(crate) use self::model::{Keys, Model};
 use super::{Rule, Verdict, broken};
 use crate::cluster::app::formats::is_account_key;
@@ -75,7 +75,7 @@ impl Transactions {
     }
 
     /// Executes a committed transaction on the model.
-    pub fn execute(&mut self, context: Applied, transaction: Transaction) {
+    pub fn execute(&mut self, context: CommandContext, transaction: Transaction) {
         let first_operation = transaction.then.first().cloned();
         let answer = self.model.transact(context, transaction);
         // A transaction on accounts must be executed only once. A refused one does not count, since its client may
@@ -90,7 +90,7 @@ impl Transactions {
     }
 
     /// Executes a committed put, compare-and-set or get on the model.
-    pub fn execute_single_key_command(&mut self, context: Applied, command: Command) {
+    pub fn execute_single_key_command(&mut self, context: CommandContext, command: Command) {
         self.model.execute(context, command);
     }
 
@@ -105,8 +105,8 @@ impl Transactions {
     }
 
     /// Returns the context of the first transaction. From then on, the store records its changes for watches.
-    pub fn first_transaction(&self) -> Option<Applied> {
-        self.model.first
+    pub fn first_transaction(&self) -> Option<CommandContext> {
+        self.model.first_transaction
     }
 
     /// Records the answer of a state machine to the transaction at an index.
@@ -232,7 +232,7 @@ mod tests {
             let mut sent = transaction.clone();
             tamper(&mut sent);
             checker.record_answer(at, &map.apply_in(&context, &sent.encode()));
-            checker.execute(Applied { at, session: Some(SESSION), level: TRANSACTIONS }, transaction);
+            checker.execute(CommandContext { at, session: Some(SESSION), level: TRANSACTIONS }, transaction);
         }
         checker
     }
@@ -244,7 +244,8 @@ mod tests {
         assert_eq!(checker.unmet_count(), 1);
         assert!(played(|sent| sent.conditions.clear()).check(index(6), index(6)).is_err());
         let mut checker = played(|_| {});
-        checker.execute(Applied { at: index(7), session: None, level: TRANSACTIONS }, Transaction::new());
+        checker
+            .execute(CommandContext { at: index(7), session: None, level: TRANSACTIONS }, Transaction::new());
         assert_eq!(checker.check(index(7), index(6)), Ok(()), "no node has come that far");
         assert!(checker.check(index(7), index(7)).is_err(), "it was not executed");
     }

@@ -22,7 +22,7 @@ pub(crate) type Keys = SortedMap<Bytes, (Entry, u64)>;
 
 /// The context in which a command is applied.
 #[derive(Clone, Copy)]
-pub struct Applied {
+pub struct CommandContext {
     /// Log index of the command.
     pub at: LogIndex,
     /// The session in which the command was sent.
@@ -38,14 +38,14 @@ pub(crate) struct Model {
     /// All changes, in the order of the log.
     pub(crate) changes: Vec<Change<Entry>>,
     /// The context of the first successful transaction. From then on, the store records its changes for watches.
-    pub(crate) first: Option<Applied>,
+    pub(crate) first_transaction: Option<CommandContext>,
     /// Feature level of the last command, even if that was refused.
     pub(crate) level: u16,
 }
 
 impl Model {
     /// Executes a command on a single key, outside of a transaction.
-    pub(crate) fn execute(&mut self, context: Applied, command: Command) {
+    pub(crate) fn execute(&mut self, context: CommandContext, command: Command) {
         self.level = context.level;
         match command {
             Command::Put { key, value } => self.put_without_session(context, key, value),
@@ -62,7 +62,7 @@ impl Model {
     /// Executes a transaction: its `then` branch if all its conditions are met, and otherwise the other branch.
     pub(crate) fn transact(
         &mut self,
-        context: Applied,
+        context: CommandContext,
         transaction: Transaction,
     ) -> Result<Transacted, Refusal> {
         self.level = context.level;
@@ -80,8 +80,8 @@ impl Model {
         let is_met = self.conditions_hold(&transaction);
         let operations = if is_met { transaction.then } else { transaction.otherwise };
         self.check_limits(context.session, &operations)?;
-        if self.first.is_none() {
-            self.first = Some(context);
+        if self.first_transaction.is_none() {
+            self.first_transaction = Some(context);
         }
         let outcomes =
             operations.into_iter().map(|operation| self.apply_operation(context, operation)).collect();
@@ -178,7 +178,7 @@ impl Model {
         Ok(())
     }
 
-    fn apply_operation(&mut self, context: Applied, operation: Operation) -> Outcome {
+    fn apply_operation(&mut self, context: CommandContext, operation: Operation) -> Outcome {
         match operation {
             Operation::Put { key, value, is_held: is_ephemeral } => {
                 Outcome::Put(self.put(context, key, value, is_ephemeral))
@@ -200,15 +200,21 @@ impl Model {
         }
     }
 
-    fn put_without_session(&mut self, context: Applied, key: Bytes, value: Bytes) {
+    fn put_without_session(&mut self, context: CommandContext, key: Bytes, value: Bytes) {
         let is_ephemeral = false;
         self.put(context, key, value, is_ephemeral);
     }
 
     /// Writes a key, which belongs to the session if `is_ephemeral`. Returns its previous entry.
-    fn put(&mut self, context: Applied, key: Bytes, value: Bytes, is_ephemeral: bool) -> Option<Entry> {
+    fn put(
+        &mut self,
+        context: CommandContext,
+        key: Bytes,
+        value: Bytes,
+        is_ephemeral: bool,
+    ) -> Option<Entry> {
         // Below the feature level `INDEXES`, the log indexes in an entry are zero until the first transaction.
-        let records_indexes = self.level >= INDEXES || self.first.is_some();
+        let records_indexes = self.level >= INDEXES || self.first_transaction.is_some();
         let modified = if records_indexes { context.at } else { LogIndex::default() };
         let previous_entry = self.entry(&key);
         let created = previous_entry.map_or(modified, |entry| entry.created);

@@ -79,13 +79,13 @@ impl Checkers {
     }
 
     /// Notes that a fault has corrupted partition records on the disk of `node`.
-    pub fn on_records_decayed(&mut self, node: u64) {
+    pub fn on_records_corrupted(&mut self, node: u64) {
         self.nodes_with_corrupt_records.insert(node);
     }
 
     /// Sets the description of repairable damage that still exists, or clears it with `None`. The run waits for the repair,
     /// unless [`Rule::Repair`] is ignored.
-    pub fn set_unrepaired(&mut self, damage: Option<String>) {
+    pub fn set_unrepaired_damage(&mut self, damage: Option<String>) {
         self.unrepaired_damage = if self.ignored_rules.contains(&Rule::Repair) { None } else { damage };
     }
 
@@ -95,9 +95,9 @@ impl Checkers {
     }
 
     /// Records that bits have flipped on the disk of `node`. Each such fault may cost the node one written batch.
-    pub fn on_damage(&mut self, node: u64) {
+    pub fn on_bit_rot(&mut self, node: u64) {
         self.mark_damaged(node);
-        self.stored_state.on_damage(node);
+        self.stored_state.on_bit_rot(node);
     }
 
     /// Records that the disk of `node` was replaced by an older copy.
@@ -113,7 +113,7 @@ impl Checkers {
     }
 
     /// Checks the size of the data directory of an idle node.
-    pub(crate) fn check_log_size(&mut self, node: u64, usage: LogUsage) {
+    pub(crate) fn check_directory_size(&mut self, node: u64, usage: LogUsage) {
         self.record_check(Rule::Resources, resources::check_directory(node, usage));
     }
 

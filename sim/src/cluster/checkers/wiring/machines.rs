@@ -58,7 +58,7 @@ impl Checkers {
     }
 
     /// Returns whether the poison pill, a command that makes state machines fail, was appended at an index.
-    pub fn is_poison(&self, index: LogIndex) -> bool {
+    pub fn has_poison_pill_at(&self, index: LogIndex) -> bool {
         self.poison_indexes.contains(&index)
     }
 
@@ -151,7 +151,7 @@ impl Checkers {
     /// Accepts the `database` of the survivor of a forced recovery as the true state, although it does not match the log.
     ///
     /// Does nothing if `database` is `None`. Call it before [`Self::on_recovery`].
-    pub(crate) fn adopt_rows(
+    pub(crate) fn adopt_survivor_database(
         &mut self,
         app: &impl Application,
         database: Option<Contents>,

@@ -7,7 +7,7 @@ use rivven_cluster::id::{LeaderEpoch, PartitionId};
 use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::partition::replicas::Replicas;
 
-use crate::cluster::checkers::groups::Delivery;
+use crate::cluster::checkers::groups::GroupReport;
 use crate::cluster::checkers::records::{ClientResponse, ReplicaState, Restored};
 use crate::cluster::checkers::{Checkers, newest_metadata};
 use crate::kit::rule::Rule;
@@ -68,7 +68,7 @@ impl Checkers {
     }
 
     /// Checks what a member of the consumer group reports about the records that were delivered to it.
-    pub fn on_delivery(&mut self, delivery: Delivery) {
+    pub fn on_delivery(&mut self, delivery: GroupReport) {
         let verdict = self.groups.on_delivery(delivery, &self.records);
         self.record_check(Rule::Groups, verdict);
     }
@@ -111,7 +111,7 @@ impl Checkers {
     }
 
     /// Checks the replicas of a node of an earlier release, which exposes only a [`ReplicaState`] for each.
-    pub fn check_old_replicas(&mut self, node: u64, replicas: &[(PartitionId, ReplicaState)]) {
+    pub fn check_old_release_replicas(&mut self, node: u64, replicas: &[(PartitionId, ReplicaState)]) {
         if !self.one_cluster.is_foreign(node) {
             let verdict = self.records.check_old_release(node, replicas);
             self.record_verdict(verdict);

@@ -42,7 +42,7 @@ impl Checkers {
         checkers.vote_promise_duration = vote_promise_duration(shape);
         checkers.uneven_clocks = UnevenClocks::of(scenario);
         checkers.has_read_leases = shape.lease_reads;
-        checkers.recovery = Recovery::of(shape);
+        checkers.recovery_period = Recovery::of(shape);
         checkers.records.retry_window = shape.retries_within();
         if !shape.has_many_partitions() {
             // The log of a new cluster begins after the position `BIRTH`.

@@ -33,7 +33,7 @@ impl Checkers {
 
     /// Records that the monotonic clock of a node jumps or drifts. Nodes check their wall clocks against it, so the
     /// ages of records can no longer be checked.
-    pub fn on_uneven_clocks(&mut self) {
+    pub fn on_monotonic_clock_fault(&mut self) {
         let leaves_records_unchecked = self.records.stop_checking_ages();
         if leaves_records_unchecked {
             self.exempt(Exemption::RecordAges);

@@ -8,7 +8,7 @@ use super::rig::{
     Contents, DatabaseRig, NO_FAULT, SYNC, apply_transaction, committed_contents, create_database,
     last_commit, reference_history, try_commit,
 };
-use crate::cluster::storage::block_device::{Cut, DiskFaults};
+use crate::cluster::storage::block_device::{CrashMode, DiskFaults};
 use crate::kit::runtime::choice::pick;
 
 /// Number of databases in a test.
@@ -18,7 +18,8 @@ const PROCESS_COUNT: u64 = 6;
 /// Maximum number of commits of a process.
 const COMMITS_MAX: u64 = 3;
 /// The ways in which a process crashes. A kill is the most likely one, because it leaves the page cache intact.
-const CRASH_KINDS: [Cut; 5] = [Cut::Killed, Cut::Killed, Cut::Killed, Cut::Lost, Cut::Reordered];
+const CRASH_KINDS: [CrashMode; 5] =
+    [CrashMode::Killed, CrashMode::Killed, CrashMode::Killed, CrashMode::Lost, CrashMode::Reordered];
 const EVICTION_ADVICE: &str =
     "before you open the engine, call `Stored::prepare_directory`, or `evict_cache` on a `Device`";
 
@@ -57,7 +58,7 @@ pub fn survives_failed_syncs<R: DatabaseRig>(seed: u64) {
             drop(database);
         }
         // A final power loss drops everything that is only in the page cache.
-        run.medium.cut(Cut::Lost, &mut rng);
+        run.medium.cut(CrashMode::Lost, &mut rng);
         let fails_sync = false;
         let database = run.open(fails_sync).expect(NO_FAULT);
         run.check_recovery(&database);

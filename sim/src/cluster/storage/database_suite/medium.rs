@@ -7,7 +7,7 @@ use rivven_cluster::driver::{Folder, SystemFolder};
 use rivven_cluster::rng::Stream;
 use tempfile::TempDir;
 
-use crate::cluster::storage::block_device::{Cut, Device};
+use crate::cluster::storage::block_device::{CrashMode, Device};
 use crate::cluster::storage::folder::SimFolder;
 
 /// The storage of one database, which outlives the processes that open it. Use [`Device`] or [`Directory`].
@@ -20,7 +20,7 @@ pub trait Medium: Default {
     /// Simulates a crash of this kind, at a random point since the last [`settle`](Medium::settle).
     ///
     /// The suite calls this before it drops the database.
-    fn cut(&self, _cut: Cut, _rng: &mut Stream) {}
+    fn cut(&self, _cut: CrashMode, _rng: &mut Stream) {}
 
     /// Returns a handle to the same storage for a new process.
     fn attach(&self) -> Self;
@@ -55,7 +55,7 @@ impl Medium for Device {
         Device::settle(self);
     }
 
-    fn cut(&self, cut: Cut, rng: &mut Stream) {
+    fn cut(&self, cut: CrashMode, rng: &mut Stream) {
         Device::cut(self, cut, rng);
     }
 

@@ -22,7 +22,7 @@ use self::rig::{
     apply_transaction, commit, committed_contents, contents_at_initial_version, create_database, last_commit,
     read_contents, reference_history, rows_after, sync, view_of,
 };
-use super::block_device::Cut;
+use super::block_device::CrashMode;
 
 /// Number of transactions in a test.
 const TRANSACTION_COUNT: u64 = 12;
@@ -33,7 +33,8 @@ const ROWS_PER_RESTART: usize = 2;
 /// Length of each read while the file of a view is copied, in bytes.
 const READ_BYTES: usize = 64 * 1024;
 /// All kinds of crashes: a killed process, and the three kinds of power loss.
-const CRASH_KINDS: [Cut; 4] = [Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered];
+const CRASH_KINDS: [CrashMode; 4] =
+    [CrashMode::Killed, CrashMode::Lost, CrashMode::Torn, CrashMode::Reordered];
 
 /// Checks that a view shows exactly the commits before it, and that commands are deterministic.
 ///
@@ -111,7 +112,7 @@ fn kill_inside_commits<R: DatabaseRig>(test_id: &str, seed: u64) {
             history = reference_history::<R>(seed, recovered_commit + TRANSACTION_COUNT);
         }
         let last_synced_commit = last_survived - 1;
-        check_after_crash(&recovered, &history, last_synced_commit, Cut::Killed);
+        check_after_crash(&recovered, &history, last_synced_commit, CrashMode::Killed);
     }
 }
 
@@ -150,7 +151,7 @@ fn reopen<R: DatabaseRig>(medium: &R::Medium) -> Contents {
 }
 
 /// Asserts that the recovered contents are those of one commit in `history`, no older than `last_synced_commit`.
-fn check_after_crash(recovered: &Contents, history: &[Contents], last_synced_commit: u64, cut: Cut) {
+fn check_after_crash(recovered: &Contents, history: &[Contents], last_synced_commit: u64, cut: CrashMode) {
     let recovered_commit = last_commit(recovered);
     assert!(
         recovered_commit >= last_synced_commit,

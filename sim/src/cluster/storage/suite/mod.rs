@@ -1,7 +1,7 @@
 //! A conformance test suite for implementations of [`Storage`].
 //!
 //! Implement [`Rig`] for your store and its simulated disk. `storage_suite!` then generates one test for each part of
-//! the contract. The tests compare the store with a model, [`Life`], which is built on [`Durable::apply`].
+//! the contract. The tests compare the store with a model, [`StoreModel`], which is built on [`Durable::apply`].
 //!
 //! The write batches are generated from a seed and cover everything that a node writes: the initial snapshot, votes,
 //! entries, overwritten log suffixes, and snapshots that the node took or received from a leader. They also append
@@ -49,7 +49,7 @@ pub enum Step {
 
 /// The expected state of a store, and a generator of the random steps that the contract allows in that state.
 #[derive(Clone)]
-pub struct Life {
+pub struct StoreModel {
     rng: Stream,
     /// Durable state according to the contract.
     pub durable: Durable,
@@ -81,22 +81,22 @@ const STEPS_PER_REOPEN: u64 = 7;
 const STEPS_AFTER_CRASH: u64 = 25;
 /// Number of steps after which [`check_continues_after_crash`] reads a copy of the disk.
 const STEPS_PER_COPY: u64 = 8;
-/// Number of processes that open the store in [`survives_its_ends`], one after the other.
+/// Number of processes that open the store in [`check_writes_survive_restarts`], one after the other.
 const PROCESS_COUNT: u64 = 6;
 /// Number of steps that fill a store before a sync fails.
 const STEPS_BEFORE_FAILED_SYNC: u64 = 6;
 /// The first crash point. After [`Rig::settle`], no operation is left to interrupt, so only unsynced data is at risk.
 const FIRST_CRASH_POINT: usize = 0;
 
-impl Life {
+impl StoreModel {
     /// Creates a generator from a seed.
-    pub fn new(seed: u64) -> Life {
-        Life::of(Seed::new(seed).stream("storage suite", 0))
+    pub fn new(seed: u64) -> StoreModel {
+        StoreModel::with_rng(Seed::new(seed).stream("storage suite", 0))
     }
 
     /// Creates a generator that takes its randomness from `rng`.
-    pub fn of(rng: Stream) -> Life {
-        Life {
+    pub fn with_rng(rng: Stream) -> StoreModel {
+        StoreModel {
             rng,
             durable: Durable::default(),
             records: Logs::default(),
@@ -106,7 +106,7 @@ impl Life {
     }
 
     /// Generates the next step.
-    pub fn step(&mut self) -> Step {
+    pub fn next_step(&mut self) -> Step {
         self.step_count += 1;
         let mut batch = WriteBatch { id: WriteId::new(self.step_count), ..WriteBatch::default() };
         // A node first writes its boot number. Then it writes the bootstrap of its cluster: the initial snapshot at the
@@ -199,15 +199,15 @@ impl Life {
 
     /// Checks that a store returns the records that were written to it.
     pub fn check_records(&mut self, store: &mut impl Storage) {
-        self.try_records(store).expect("a sound disk");
+        self.try_check_records(store).expect("a sound disk");
     }
 
-    /// Like [`check_records`](Life::check_records), but for a disk that may fail.
+    /// Like [`check_records`](StoreModel::check_records), but for a disk that may fail.
     ///
     /// # Errors
     ///
     /// Returns the store's error if a read fails.
-    pub fn try_records(&mut self, store: &mut impl Storage) -> Result<(), StorageError> {
+    pub fn try_check_records(&mut self, store: &mut impl Storage) -> Result<(), StorageError> {
         for (partition, log) in self.records.iter() {
             let from = Offset::new(self.rng.between(log.start().value(), log.end().value() + 1));
             let until = Offset::new(self.rng.between(from.value(), log.end().value() + 1));
@@ -222,12 +222,12 @@ impl Life {
     }
 
     /// Takes the snapshot of the last [`Step::Save`], so that the next batch does not refer to it yet.
-    pub fn take_saved(&mut self) -> Option<Snapshot> {
+    pub fn take_saved_snapshot(&mut self) -> Option<Snapshot> {
         self.saved_snapshot.take()
     }
 
     /// Registers a saved snapshot. The next batch refers to it, unless the log has moved past it.
-    pub fn give_saved(&mut self, snapshot: Snapshot) {
+    pub fn register_saved_snapshot(&mut self, snapshot: Snapshot) {
         if snapshot.at.index > self.snapshot_position().index {
             self.saved_snapshot = Some(snapshot);
         }
@@ -288,7 +288,7 @@ impl Life {
     }
 
     /// Applies a step that has become durable to the expected state.
-    pub fn done(&mut self, step: &Step) {
+    pub fn apply(&mut self, step: &Step) {
         if let Step::Write(batch) = step {
             self.durable.apply(batch);
             for change in &batch.logs {
@@ -303,7 +303,7 @@ impl Life {
 /// # Errors
 ///
 /// Returns any error from the store.
-pub fn carry_out(store: &mut impl Storage, step: &Step) -> Result<(), StorageError> {
+pub fn perform_step(store: &mut impl Storage, step: &Step) -> Result<(), StorageError> {
     match step {
         Step::Write(batch) => store.write(batch)?,
         Step::Save(snapshot) => store.save(snapshot)?,
@@ -318,18 +318,18 @@ fn crash_rng(seed: u64) -> Stream {
 }
 
 /// Performs the next step on a disk without faults, and records it as durable. Returns the step.
-fn perform_next_step<R: Rig>(rig: &R, store: &mut R::Store, model: &mut Life) -> Step {
-    let step = model.step();
-    carry_out(store, &step).expect("a sound disk");
+fn perform_next_step<R: Rig>(rig: &R, store: &mut R::Store, model: &mut StoreModel) -> Step {
+    let step = model.next_step();
+    perform_step(store, &step).expect("a sound disk");
     rig.settle();
-    model.done(&step);
+    model.apply(&step);
     step
 }
 
 /// Checks that a store returns what was written to it, including after it is reopened.
 pub fn reads_back<R: Rig>(seed: u64, step_count: u64) {
     let rig = R::empty();
-    let mut model = Life::new(seed);
+    let mut model = StoreModel::new(seed);
     let mut store = rig.open().expect("an empty disk");
     assert_eq!(store.recover(), Ok(Durable::default()));
     for step_number in 0..step_count {
@@ -347,10 +347,10 @@ pub fn reads_back<R: Rig>(seed: u64, step_count: u64) {
 /// Checks that each step is atomic under a power loss at any write, and that the store works afterward.
 pub fn check_steps_are_atomic<R: Rig>(seed: u64, step_count: u64) {
     let rig = R::empty();
-    let mut model = Life::new(seed);
+    let mut model = StoreModel::new(seed);
     let mut rng = crash_rng(seed);
     for _ in 0..step_count {
-        let step = model.step();
+        let step = model.next_step();
         let state_before = model.durable.clone();
         let mut state_after = state_before.clone();
         if let Step::Write(batch) = &step {
@@ -370,7 +370,7 @@ pub fn check_steps_are_atomic<R: Rig>(seed: u64, step_count: u64) {
             let was_durable = recovered == state_after;
             check_continues_after_crash(disk_copy, store, &step, was_durable, model.clone());
         });
-        model.done(&step);
+        model.apply(&step);
     }
 }
 
@@ -382,15 +382,15 @@ fn check_continues_after_crash<R: Rig>(
     mut store: R::Store,
     step: &Step,
     was_durable: bool,
-    mut model: Life,
+    mut model: StoreModel,
 ) {
     let repeated_step = match step {
         Step::Write(batch) if was_durable => Step::Write(WriteBatch { logs: Vec::new(), ..batch.clone() }),
         Step::Write(_) | Step::Save(_) => step.clone(),
     };
-    carry_out(&mut store, &repeated_step).expect("a sound disk");
+    perform_step(&mut store, &repeated_step).expect("a sound disk");
     rig.settle();
-    model.done(step);
+    model.apply(step);
     for step_number in 0..STEPS_AFTER_CRASH {
         if step_number % STEPS_PER_COPY == 0 {
             let disk_copy = rig.copy();
@@ -411,16 +411,16 @@ fn check_continues_after_crash<R: Rig>(
 /// Checks that the state recovered after a killed process survives an immediate power loss.
 pub fn check_recovered_state_is_durable<R: Rig>(seed: u64, step_count: u64) {
     let rig = R::empty();
-    let mut model = Life::new(seed);
+    let mut model = StoreModel::new(seed);
     let mut rng = crash_rng(seed);
     for _ in 0..step_count {
-        let step = model.step();
+        let step = model.next_step();
         at_each_crash_point(&rig, &step, |disk_copy, store, crash_point| {
             disk_copy.kill(crash_point, &mut rng);
             drop(store);
             check_survives_power_loss(disk_copy, &mut rng, &format!("killed at {crash_point} of {step:?}"));
         });
-        model.done(&step);
+        model.apply(&step);
     }
 }
 
@@ -431,7 +431,7 @@ fn at_each_crash_point<R: Rig>(rig: &R, step: &Step, mut interrupt: impl FnMut(&
         let disk_copy = rig.copy();
         let mut store = disk_copy.open().expect("a sound disk");
         disk_copy.settle();
-        carry_out(&mut store, step).expect("a sound disk");
+        perform_step(&mut store, step).expect("a sound disk");
         // The number of crash points is known only after the step has run.
         if crash_point >= disk_copy.cuts() {
             break;
@@ -439,15 +439,15 @@ fn at_each_crash_point<R: Rig>(rig: &R, step: &Step, mut interrupt: impl FnMut(&
         interrupt(&disk_copy, store, crash_point);
     }
     let mut store = rig.open().expect("a sound disk");
-    carry_out(&mut store, step).expect("a sound disk");
+    perform_step(&mut store, step).expect("a sound disk");
     drop(store);
     rig.settle();
 }
 
 /// Checks that acknowledged writes survive a series of processes, each of which ends at a random point.
-pub fn survives_its_ends<R: Rig>(seed: u64) {
+pub fn check_writes_survive_restarts<R: Rig>(seed: u64) {
     let rig = R::empty();
-    let mut model = Life::new(seed);
+    let mut model = StoreModel::new(seed);
     let mut rng = crash_rng(seed);
     let mut interrupted_step = None;
     for process_number in 0..PROCESS_COUNT {
@@ -462,23 +462,23 @@ pub fn survives_its_ends<R: Rig>(seed: u64) {
         if let Some(step) = interrupted_step.take()
             && recovered != model.durable
         {
-            model.done(&step);
+            model.apply(&step);
         }
         assert!(recovered == model.durable, "process {process_number} finds another state");
         // No batch of this process refers to a snapshot that the previous process has saved.
-        model.take_saved();
+        model.take_saved_snapshot();
         model.check_records(&mut store);
         for _ in 0..rng.between(1, 12) {
             perform_next_step(&rig, &mut store, &mut model);
         }
-        let step = model.step();
+        let step = model.next_step();
         if rng.chance(1, 3) {
             rig.fail_next_sync();
             // The next process must cope with either result.
-            let _ = carry_out(&mut store, &step);
+            let _ = perform_step(&mut store, &step);
             rig.settle();
         } else {
-            carry_out(&mut store, &step).expect("a sound disk");
+            perform_step(&mut store, &step).expect("a sound disk");
         }
         let crash_point = below(&mut rng, rig.cuts());
         if rng.chance(1, 2) {
@@ -510,7 +510,7 @@ fn check_survives_power_loss<R: Rig>(rig: &R, rng: &mut Stream, context: &str) -
 /// failed sync evicts its data from the page cache.
 pub fn check_failed_sync_is_reported<R: Rig>(seed: u64, drops_pages: bool) {
     let rig = R::empty();
-    let mut model = Life::new(seed);
+    let mut model = StoreModel::new(seed);
     let mut rng = crash_rng(seed);
     let mut store = rig.open().expect("an empty disk");
     for _ in 0..STEPS_BEFORE_FAILED_SYNC {
@@ -518,33 +518,33 @@ pub fn check_failed_sync_is_reported<R: Rig>(seed: u64, drops_pages: bool) {
     }
     // The sync that fails must belong to a write, so first perform any saves that precede the next write.
     let step = loop {
-        let step = model.step();
+        let step = model.next_step();
         if matches!(step, Step::Write(_)) {
             break step;
         }
-        carry_out(&mut store, &step).expect("a sound disk");
+        perform_step(&mut store, &step).expect("a sound disk");
         rig.settle();
     };
     if drops_pages {
         rig.drop_pages();
     }
     rig.fail_next_sync();
-    assert!(carry_out(&mut store, &step).is_err(), "the sync failed");
+    assert!(perform_step(&mut store, &step).is_err(), "the sync failed");
     rig.settle();
     rig.kill(FIRST_CRASH_POINT, &mut rng);
     drop(store);
     let recovered = check_survives_power_loss(&rig, &mut rng, "a failed sync");
     let state_before = model.durable.clone();
-    model.done(&step);
+    model.apply(&step);
     assert!(recovered == state_before || recovered == model.durable, "{recovered:?}");
 }
 
 /// Checks that a store either rejects a corrupt disk or recovers its state.
 ///
 /// Only the last batch may be missing, because damage to it looks like a torn write.
-pub fn makes_nothing_up<R: Rig>(seed: u64, step_count: u64, corruption_count: u64) {
+pub fn check_corruption_is_detected<R: Rig>(seed: u64, step_count: u64, corruption_count: u64) {
     let rig = R::empty();
-    let mut model = Life::new(seed);
+    let mut model = StoreModel::new(seed);
     let mut store = rig.open().expect("an empty disk");
     let mut state_before_last_batch = Durable::default();
     for _ in 0..step_count {
@@ -571,7 +571,7 @@ pub fn makes_nothing_up<R: Rig>(seed: u64, step_count: u64, corruption_count: u6
 }
 
 /// Checks that a store cannot be opened by a node other than its owner.
-pub fn knows_its_owner(open_as: impl Fn(&Owner) -> Result<(), StorageError>) {
+pub fn check_rejects_other_owner(open_as: impl Fn(&Owner) -> Result<(), StorageError>) {
     open_as(&owner()).expect("an empty disk");
     open_as(&owner()).expect("its own disk");
     let other_owner = Owner { node: node_id(2), ..owner() };
@@ -579,20 +579,20 @@ pub fn knows_its_owner(open_as: impl Fn(&Owner) -> Result<(), StorageError>) {
 }
 
 /// Checks that two stores have the same contents after each step of the same sequence.
-pub fn agree<A: Rig, B: Rig>(seed: u64, step_count: u64) {
+pub fn check_stores_agree<A: Rig, B: Rig>(seed: u64, step_count: u64) {
     let rig_a = A::empty();
     let rig_b = B::empty();
-    let mut model = Life::new(seed);
+    let mut model = StoreModel::new(seed);
     let mut store_a = rig_a.open().expect("empty");
     let mut store_b = rig_b.open().expect("empty");
     for _ in 0..step_count {
-        let step = model.step();
-        for result in [carry_out(&mut store_a, &step), carry_out(&mut store_b, &step)] {
+        let step = model.next_step();
+        for result in [perform_step(&mut store_a, &step), perform_step(&mut store_b, &step)] {
             result.expect("a sound disk");
         }
         rig_a.settle();
         rig_b.settle();
-        model.done(&step);
+        model.apply(&step);
         let copy_a = rig_a.copy();
         let copy_b = rig_b.copy();
         let recovered_a = copy_a.open().and_then(|mut store| store.recover()).expect("a sound disk");
@@ -636,7 +636,7 @@ macro_rules! storage_suite {
             #[test]
             fn acknowledged_writes_survive_every_restart() {
                 for seed in 1..=10 {
-                    suite::survives_its_ends::<$rig>(seed);
+                    suite::check_writes_survive_restarts::<$rig>(seed);
                 }
             }
 
@@ -654,7 +654,7 @@ macro_rules! storage_suite {
                 for seed in 1..=3 {
                     let step_count = 40;
                     let corruption_count = 60;
-                    suite::makes_nothing_up::<$rig>(seed, step_count, corruption_count);
+                    suite::check_corruption_is_detected::<$rig>(seed, step_count, corruption_count);
                 }
             }
         }

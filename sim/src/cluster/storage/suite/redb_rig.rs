@@ -4,10 +4,10 @@ use rivven_cluster::driver::{RedbStorage, StorageError};
 use rivven_cluster::rng::Stream;
 
 use super::{Rig, owner};
-use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
+use crate::cluster::storage::block_device::{CrashMode, Device, DiskFaults};
 
 /// The kinds of power loss that the crash points cycle through.
-const POWER_LOSSES: [Cut; 3] = [Cut::Torn, Cut::Reordered, Cut::Lost];
+const POWER_LOSSES: [CrashMode; 3] = [CrashMode::Torn, CrashMode::Reordered, CrashMode::Lost];
 
 /// redb on a simulated block device.
 ///
@@ -26,7 +26,7 @@ impl Rig for RedbRig {
     fn open(&self) -> Result<RedbStorage, StorageError> {
         // `attach` returns the handle of a new process.
         let device = self.device.attach();
-        device.make("the suite", &owner())?;
+        device.create_store_if_empty("the suite", &owner())?;
         RedbStorage::open_backend(device, "the suite", &owner())
     }
 
@@ -51,7 +51,7 @@ impl Rig for RedbRig {
     }
 
     fn kill(&self, _crash_point: usize, rng: &mut Stream) {
-        self.device.cut(Cut::Killed, rng);
+        self.device.cut(CrashMode::Killed, rng);
     }
 
     fn fail_next_sync(&self) {

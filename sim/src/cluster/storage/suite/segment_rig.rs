@@ -4,7 +4,7 @@ use rivven_cluster::driver::{SegmentStorage, StorageError};
 use rivven_cluster::rng::Stream;
 
 use super::{Rig, owner};
-use crate::cluster::storage::block_device::{Cut, DiskFaults};
+use crate::cluster::storage::block_device::{CrashMode, DiskFaults};
 use crate::cluster::storage::folder::SimFolder;
 
 /// The segment log on a simulated folder, with segments of a few batches.
@@ -46,11 +46,11 @@ impl Rig for SegmentRig {
     }
 
     fn cut(&self, crash_point: usize, rng: &mut Stream) {
-        self.folder.cut_after(crash_point, Cut::Torn, rng);
+        self.folder.cut_after(crash_point, CrashMode::Torn, rng);
     }
 
     fn kill(&self, crash_point: usize, rng: &mut Stream) {
-        self.folder.cut_after(crash_point, Cut::Killed, rng);
+        self.folder.cut_after(crash_point, CrashMode::Killed, rng);
     }
 
     fn fail_next_sync(&self) {

@@ -68,7 +68,7 @@ pub(super) async fn run_accountant(
         value_count += 1;
         value
     };
-    while actor.millis_elapsed() < first_transaction_at_ms && !actor.is_work_over() {
+    while actor.now_ms() < first_transaction_at_ms && !actor.is_work_over() {
         accountant.write_without_transaction(next_value()).await;
         accountant.read_without_index().await;
         actor.sleep_random_millis(5, 150).await;
@@ -330,7 +330,7 @@ impl Accountant<'_> {
     /// Reads a key from a random node, which answers with the state at the index that it has applied.
     async fn read_stale(&self, key: Bytes) {
         let node = 1 + self.actor.below(self.actor.shape().nodes);
-        let address = Names::default().own(node).name();
+        let address = Names::default().advertised_by(node).name();
         let request = Request::QueryStale { query: key.clone() };
         if let Ok(Reply::Answer { applied, answer }) = self.keyspace.client.request(&address, request).await
             && let Ok(Answer::Value(value)) = Answer::decode(&answer)

@@ -25,7 +25,7 @@ pub(in crate::cluster::workload) async fn garble_state(actor: Actor, fault_windo
     let client = actor.open_client(Caller::Client);
     let ledger = client.typed::<LatestLedger>();
     actor.wait_until(fault_window.begins).await;
-    while actor.millis_elapsed() < fault_window.ends {
+    while actor.now_ms() < fault_window.ends {
         if ledger.apply(&Command::Encode(Encoding::Garbled)).await.is_ok() {
             actor.report_effect(&fault_window);
             actor.wait_until(fault_window.ends).await;
@@ -44,7 +44,7 @@ pub(in crate::cluster::workload) async fn garble_state(actor: Actor, fault_windo
 pub(in crate::cluster::workload) async fn probe_results(actor: Actor, fault_window: Window) {
     let client = actor.open_client(Caller::Client);
     actor.wait_until(fault_window.begins).await;
-    while actor.millis_elapsed() < fault_window.ends {
+    while actor.now_ms() < fault_window.ends {
         actor.call_ignoring_result(client.propose(divergence_probe())).await;
         sleep(COMMAND_INTERVAL).await;
     }

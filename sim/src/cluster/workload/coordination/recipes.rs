@@ -144,13 +144,13 @@ impl Participant<'_> {
         let progress = self.actor.progress();
         let fencing_token = LogIndex::new(guard.token());
         Tenure {
-            queue: queue_prefix.into(),
-            turn: grant_rule,
+            queue_prefix: queue_prefix.into(),
+            grant_rule,
             token: fencing_token,
             // The place was granted at this log index at the latest.
-            since: progress.last_index,
-            from: progress.now_ns,
-            until: progress.now_ns,
+            proceeded_by_index: progress.last_index,
+            began_ns: progress.now_ns,
+            ended_ns: progress.now_ns,
         }
     }
 
@@ -169,7 +169,7 @@ impl Participant<'_> {
             () = guard.lost() => {}
             () = work => {}
         }
-        tenure.until = actor.progress().now_ns;
+        tenure.ended_ns = actor.progress().now_ns;
         actor.observe(Observation::Held(tenure));
         self.report_lease_if_valid();
         // If none of these cases applies, the guard is merely dropped.

@@ -137,7 +137,7 @@ impl Application for DefaultApp {
         true
     }
 
-    fn has_hoarders(&self) -> bool {
+    fn fills_disks(&self) -> bool {
         self.on_disk.is_some_and(|settings| settings.fills)
     }
 

@@ -207,8 +207,10 @@ impl CheckedConsumer {
         actor.claim(When::ANY_SO_FAR, (partition, log_start, boundary), move |_, state| {
             // `ordered` is the metadata command that has led to this state of the model.
             let possible_loss = Delta::MayHaveLost(partition);
-            let is_unclean_election =
-                state.ordered.as_ref().is_some_and(|command| command.deltas.contains(&possible_loss));
+            let is_unclean_election = state
+                .metadata_command
+                .as_ref()
+                .is_some_and(|command| command.deltas.contains(&possible_loss));
             Some(boundary <= log_start || is_unclean_election)
         });
     }

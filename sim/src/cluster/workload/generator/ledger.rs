@@ -112,13 +112,13 @@ async fn apply(caller: &mut Caller) -> CallResult {
         // The model keeps the last command of each state, with its index and its answer.
         let expected = Some((index, command.clone(), answer));
         actor.claim(When::At(index), expected, |expected, state| {
-            Some(state.accounts.as_ref()?.last == *expected)
+            Some(state.accounts.as_ref()?.last_command == *expected)
         });
     }
     // The amount of a deposit is unique, so no state may have applied it except at the acknowledged index.
     if matches!(command, Command::Deposit(..)) {
         actor.claim(When::Never, result, move |result, state| {
-            let (index, last_command, _) = state.accounts.as_ref()?.last.as_ref()?;
+            let (index, last_command, _) = state.accounts.as_ref()?.last_command.as_ref()?;
             let is_acknowledged_index =
                 result.as_ref().is_ok_and(|(acknowledged_index, _)| acknowledged_index == index);
             Some(*last_command == command && !is_acknowledged_index)
@@ -142,7 +142,7 @@ fn is_expected_reply(reply: u64, query: &Query, state: &State) -> Option<bool> {
         return Some(accounts.ledger.query(query.clone()) == reply);
     }
     // An alarm may ring late, so the reply may name an overdue one. But it must not skip an alarm that is not due yet.
-    let Some(next_deadline) = accounts.deadlines.iter().find(|deadline| **deadline > state.time) else {
+    let Some(next_deadline) = accounts.alarm_deadlines.iter().find(|deadline| **deadline > state.time) else {
         return Some(true);
     };
     Some(reply != NO_ALARM && Duration::from_millis(reply) <= *next_deadline)

@@ -170,7 +170,7 @@ async fn call(subject: Subject, caller: &mut Caller, consumers: &mut Consumers) 
     }
     // A call that ends early needs no handling.
     _ = match subject {
-        Subject::Groups | Subject::Keys if actor.millis_elapsed() < FIRST_TRANSACTION_AT_MS => None,
+        Subject::Groups | Subject::Keys if actor.now_ms() < FIRST_TRANSACTION_AT_MS => None,
         Subject::Mistakes if actor.phase() > Phase::Faults => None,
         Subject::TopicChanges => topics::change(caller).await,
         Subject::TopicReads => topics::read(caller).await,

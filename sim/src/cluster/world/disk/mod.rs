@@ -21,7 +21,7 @@ use rivven_cluster::time::WallSeconds;
 use super::inventory::{Inventory, SegmentOffset};
 use super::stored::{Image, InterruptedWrite, ModelImage, ProductionDisk};
 use crate::cluster::scenario::shape::Store;
-use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
+use crate::cluster::storage::block_device::{CrashMode, Device, DiskFaults};
 use crate::cluster::storage::content::Content;
 use crate::cluster::storage::folder::{self, SimFolder};
 use crate::cluster::storage::offline::{self, OfflineBackup, SurvivorState};
@@ -251,14 +251,14 @@ impl NodeDisk {
     }
 
     /// Ends the process with a crash of the kind `cut`, and decides what happens to the write in progress.
-    pub(super) fn cut(&mut self, cut: Cut, rng: &mut Stream) -> InterruptedWrite {
+    pub(super) fn cut(&mut self, cut: CrashMode, rng: &mut Stream) -> InterruptedWrite {
         // With the clone, the draws for the log do not depend on whether there is a database.
         self.database.cut(cut, &mut rng.clone());
         self.cut_log(cut, rng)
     }
 
     /// Like [`cut`](Self::cut), for the log only.
-    pub(super) fn cut_log(&mut self, cut: Cut, rng: &mut Stream) -> InterruptedWrite {
+    pub(super) fn cut_log(&mut self, cut: CrashMode, rng: &mut Stream) -> InterruptedWrite {
         self.run_deferred_write();
         self.pending_write = None;
         match &mut self.log {

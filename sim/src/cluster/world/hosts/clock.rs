@@ -7,7 +7,7 @@ use rivven_cluster::driver::Clock;
 use rivven_cluster::primitives::{lock, saturating_u32};
 use rivven_cluster::time::{Instant, WallSeconds};
 
-pub(crate) use crate::kit::quic::clock::{SimWall, WALL_START_SECONDS, sim_nanos};
+pub(crate) use crate::kit::quic::clock::{SimWallClock, WALL_START_SECONDS, sim_nanos};
 use crate::kit::runtime::clock::LocalClock;
 use crate::kit::runtime::{MILLISECOND, SECOND};
 

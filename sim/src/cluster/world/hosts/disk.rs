@@ -65,7 +65,7 @@ impl SimDisk {
             let slow_write_millis_max = self.shape.slow_write;
             micros += self.rng.below(slow_write_millis_max * 1000);
         }
-        if let Some(extra_millis_max) = lock(&self.node_faults).extra_sync_time_max(self.host) {
+        if let Some(extra_millis_max) = lock(&self.node_faults).extra_sync_millis_max(self.host) {
             micros += self.rng.below(extra_millis_max * 1000);
         }
         Duration::from_micros(micros)

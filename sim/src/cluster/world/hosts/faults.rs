@@ -49,40 +49,40 @@ impl NodeFaults {
     /// Counts an effect of the latest fault of this kind on a host. Returns `false` if there was no such fault.
     pub(crate) fn count_effect(&mut self, host: u64, kind: FaultKind) -> bool {
         let Some(window) = self.latest_windows.get(&(host, kind)) else { return false };
-        lock(&self.effects).count(window.id, kind);
+        lock(&self.effects).record(window.id, kind);
         true
     }
 
     /// Counts an effect of the cluster-wide operation of this kind, if it has begun.
-    pub(crate) fn count_operation(&mut self, kind: FaultKind) {
+    pub(crate) fn count_operation_effect(&mut self, kind: FaultKind) {
         if let Some(fault_id) = self.operation_fault_ids.get(&kind) {
-            lock(&self.effects).count(*fault_id, kind);
+            lock(&self.effects).record(*fault_id, kind);
         }
     }
 
     /// Checks whether the fault with this ID had an effect.
     pub(crate) fn had_effect(&self, fault_id: u64) -> bool {
-        lock(&self.effects).had(fault_id)
+        lock(&self.effects).had_effect(fault_id)
     }
 
     /// Checks whether a fault of this kind is active on a host.
-    pub(crate) fn is_on(&self, host: u64, kind: FaultKind) -> bool {
+    pub(crate) fn is_active(&self, host: u64, kind: FaultKind) -> bool {
         self.active_windows.contains_key(&(host, kind))
     }
 
     /// Returns the longest extra time of a sync in milliseconds, if syncs on the host are slow. Each such call counts as
     /// an effect of the fault.
-    pub(crate) fn extra_sync_time_max(&mut self, host: u64) -> Option<u64> {
+    pub(crate) fn extra_sync_millis_max(&mut self, host: u64) -> Option<u64> {
         let window = self.active_windows.get(&(host, FaultKind::SlowSync))?;
         let Fault::SlowSync { most: extra_millis_max, .. } = window.fault else { return None };
-        lock(&self.effects).count(window.id, FaultKind::SlowSync);
+        lock(&self.effects).record(window.id, FaultKind::SlowSync);
         Some(extra_millis_max)
     }
 
     /// Counts a failed write as an effect of an active disk fault, or else of an earlier one. Returns `false` if no fault
     /// explains the failure.
-    pub(crate) fn record_write_failure(&mut self, host: u64) -> bool {
-        let active_kind = LASTING_WRITE_FAULTS.into_iter().find(|kind| self.is_on(host, *kind));
+    pub(crate) fn attribute_write_failure(&mut self, host: u64) -> bool {
+        let active_kind = LASTING_WRITE_FAULTS.into_iter().find(|kind| self.is_active(host, *kind));
         let earlier_kind =
             WRITE_FAULTS.into_iter().find(|kind| self.latest_windows.contains_key(&(host, *kind)));
         match active_kind.or(earlier_kind) {

@@ -11,7 +11,7 @@ use crate::cluster::scenario::shape::Store;
 use crate::cluster::storage::block_device::Device;
 use crate::cluster::world::decay::SEGMENT_BYTES;
 use crate::cluster::world::disk::NodeDisk;
-use crate::kit::faults::{Cut, Fault};
+use crate::kit::faults::{CrashMode, Fault};
 
 /// The disk and the clock of a host, and the switch that pauses its process.
 #[derive(Clone)]
@@ -20,7 +20,7 @@ pub(crate) struct Hardware {
     pub(crate) clock: SkewedClock,
     pub(crate) pause_gate: PauseGate,
     /// Number of processes that have started on the host.
-    pub(crate) started: Arc<Mutex<u64>>,
+    pub(crate) start_count: Arc<Mutex<u64>>,
 }
 
 impl Hardware {
@@ -29,17 +29,17 @@ impl Hardware {
             disk: Arc::new(Mutex::new(NodeDisk::new(store))),
             clock: SkewedClock::start(),
             pause_gate: PauseGate::default(),
-            started: Arc::default(),
+            start_count: Arc::default(),
         }
     }
 
     /// Simulates a crash of the kind `cut`: the process loses the disk, and `rng` decides which unsynced writes survive.
-    pub(crate) fn cut(&self, cut: Cut, mut rng: Stream) {
+    pub(crate) fn cut(&self, cut: CrashMode, mut rng: Stream) {
         lock(&self.disk).cut(cut, &mut rng);
     }
 
     /// Like [`cut`](Self::cut), for the log only, so that the process keeps the database.
-    pub(crate) fn cut_log(&self, cut: Cut, mut rng: Stream) {
+    pub(crate) fn cut_log(&self, cut: CrashMode, mut rng: Stream) {
         lock(&self.disk).cut_log(cut, &mut rng);
     }
 
@@ -62,19 +62,19 @@ impl Hardware {
     }
 
     /// Limits the free space for the files of the log to a random part of one segment.
-    pub(crate) fn limit_log(&self, mut rng: Stream) {
+    pub(crate) fn limit_log_space(&self, mut rng: Stream) {
         lock(&self.disk).limit_free_space(Some(rng.below(SEGMENT_BYTES)));
     }
 
-    /// Lifts the limit of [`limit_log`](Self::limit_log). Returns whether a write has failed for lack of space.
-    pub(crate) fn lift_limit(&self) -> bool {
+    /// Lifts the limit of [`limit_log_space`](Self::limit_log_space). Returns whether a write has failed for lack of space.
+    pub(crate) fn lift_log_space_limit(&self) -> bool {
         let mut disk = lock(&self.disk);
         disk.limit_free_space(None);
         disk.has_run_out_of_space()
     }
 
     /// Begins or ends a fault of the disk. Other faults are ignored.
-    pub(crate) fn switch_disk_fault(&self, fault: &Fault, begins: bool, scenario_seed: u64) {
+    pub(crate) fn toggle_disk_fault(&self, fault: &Fault, begins: bool, scenario_seed: u64) {
         lock(&self.disk)
             .change_faults(|disk_faults| fault.set_disk_fault(disk_faults, begins, scenario_seed));
     }

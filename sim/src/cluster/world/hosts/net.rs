@@ -12,7 +12,7 @@ use rivven_cluster::rng::Seed;
 use rivven_cluster::sorted_map::SortedMap;
 use tokio::time::sleep;
 
-use super::clock::{SimWall, sim_millis};
+use super::clock::{SimWallClock, sim_millis};
 use super::faults::NodeFaults;
 use super::pause::{PausableRuntime, PauseGate};
 use crate::cluster::scenario::shape::SLOW_LOOKUP_MS;
@@ -88,7 +88,7 @@ impl NetworkState {
             runtime: Arc::new(PausableRuntime { pause_gate }),
             resolver: Arc::new(SimResolver { network: self.clone() }),
             crypto: provider(),
-            wall: Arc::new(SimWall),
+            wall: Arc::new(SimWallClock),
             entropy,
         })
     }
@@ -115,7 +115,7 @@ impl Resolver for SimResolver {
         };
         // `TwoNames` is the fault that makes nodes list their peers by alias.
         if peer.is_alias() {
-            lock(&self.network.node_faults).count_operation(FaultKind::TwoNames);
+            lock(&self.network.node_faults).count_operation_effect(FaultKind::TwoNames);
         }
         let current_ip = (self.network.ip_of_host)(peer.node);
         let mut addresses = vec![SocketAddr::new(current_ip, name.port())];

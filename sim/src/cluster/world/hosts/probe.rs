@@ -69,7 +69,7 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         checkers.set_time_without_ages(sim_nanos());
         checkers.on_input(self.node_id, input);
         if let Input::WriteFailed { reason, .. } | Input::SnapshotFailed { reason } = input {
-            let is_explained = lock(&self.site.node_faults).record_write_failure(self.host);
+            let is_explained = lock(&self.site.node_faults).attribute_write_failure(self.host);
             if !is_explained && !checkers.is_damaged(self.node_id) {
                 let description =
                     format!("node {} halts: a write failed on a sound disk: {reason}", self.node_id);
@@ -82,7 +82,7 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         self.record_in_trace(&Record::Timeout { node: self.host, now: now.as_nanos() });
         let mut node_faults = lock(&self.site.node_faults);
         // A drifting clock has an effect as soon as it fires a timer.
-        if node_faults.is_on(self.host, FaultKind::ClockDrift) {
+        if node_faults.is_active(self.host, FaultKind::ClockDrift) {
             node_faults.count_effect(self.host, FaultKind::ClockDrift);
         }
     }

@@ -80,7 +80,7 @@ impl Site {
     }
 
     /// Begins or ends a fault. That suffices for network faults and slow syncs. The caller has to apply all others.
-    pub(crate) fn switch(&self, now_millis: u64, window: &Window, begins: bool) {
+    pub(crate) fn toggle_fault(&self, now_millis: u64, window: &Window, begins: bool) {
         let record = Record::Fault { id: window.id, fault: &window.fault, begins };
         lock(&self.trace).record(now_millis * MILLISECOND, &record);
         lock(&self.network_faults).set_active(window, begins);
@@ -113,7 +113,7 @@ impl Site {
     }
 
     /// Binds the ports of a node, and returns them with its disk and its clock.
-    pub(crate) fn parts(
+    pub(crate) fn bind_node_parts(
         &self,
         host: u64,
         hardware: &Hardware,

@@ -72,6 +72,6 @@ impl<A: Application> World<A> {
         config.partitioning = Some(Partitioning::default());
         let metadata = Node::start(config, self.seed, durable, machine, Instant::ORIGIN)?.metadata().clone();
         let incomplete_partitions = report.gaps.iter().map(|gap| gap.partition).collect();
-        Ok(Restored { node: owner.node, last: last_index, metadata, logs, gaps: incomplete_partitions })
+        Ok(Restored { node: owner.node, last_index, metadata, logs, incomplete_partitions })
     }
 }

@@ -130,7 +130,7 @@ impl<A: Application> World<A> {
         }
         let Some(running_node) = process.node() else {
             // The process runs an earlier release, which shows only the states of its replicas.
-            self.checkers.check_old_replicas(node_id, &process.old_release_replicas());
+            self.checkers.check_old_release_replicas(node_id, &process.old_release_replicas());
             return;
         };
         if checks_all_partitions {

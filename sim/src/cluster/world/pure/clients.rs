@@ -27,7 +27,7 @@ const ABANDONED_REQUEST_NUMBER: u64 = 0;
 impl<A: Application> World<A> {
     pub(super) fn add_client(&mut self, client_number: u64) {
         let node_count = self.scenario.shape.nodes;
-        let name_of = |node| Names::default().own(node).name();
+        let name_of = |node| Names::default().advertised_by(node).name();
         // Each client lists the nodes, which are numbered from 1, in another rotation.
         let node_order = (0..node_count).map(|position| (client_number + position) % node_count + 1);
         let mut nodes = Nodes::new(node_order.map(name_of).collect());

@@ -48,7 +48,7 @@ impl<A: Application> World<A> {
         database.replace(image);
         database.may_be_foreign |= substitute == Substitute::Foreign;
         self.checkers.on_database_replaced(self.roster.id(node));
-        self.effects.count(window.id, FaultKind::WrongDatabase);
+        self.effects.record(window.id, FaultKind::WrongDatabase);
         self.start_soon(node);
     }
 
@@ -60,7 +60,7 @@ impl<A: Application> World<A> {
             return;
         }
         // The state may rightly be lost: a node without space for two states deletes the old one, and faults damage disks.
-        let may_fill_disk = self.app.has_hoarders();
+        let may_fill_disk = self.app.fills_disks();
         if may_fill_disk || !damaged_nodes(&self.scenario.faults).is_empty() {
             self.checkers.exempt(Exemption::UncheckedCopy);
             return;

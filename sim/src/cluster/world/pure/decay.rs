@@ -80,8 +80,8 @@ impl<A: Application> World<A> {
         if !has_damaged_batch {
             return;
         }
-        self.effects.count(fault_id, FaultKind::Decay);
-        self.checkers.on_records_decayed(self.roster.id(node));
+        self.effects.record(fault_id, FaultKind::Decay);
+        self.checkers.on_records_corrupted(self.roster.id(node));
         if should_restart {
             self.kill_process(node);
             if damage.loses_checkpoint() {
@@ -114,8 +114,8 @@ impl<A: Application> World<A> {
         }
         let has_damaged_snapshot = self.host(node).disk.damage_snapshot(random_offset);
         if has_damaged_snapshot {
-            self.effects.count(fault_id, FaultKind::Decay);
-            self.checkers.on_records_decayed(self.roster.id(node));
+            self.effects.record(fault_id, FaultKind::Decay);
+            self.checkers.on_records_corrupted(self.roster.id(node));
         }
     }
 
@@ -150,9 +150,9 @@ impl<A: Application> World<A> {
     /// of them away.
     fn copies_to_keep(&self) -> usize {
         let may_remove_copy = |kind: FaultKind| {
-            let is_done_by_operator = kind.is_request() || kind.is_operation();
+            let is_done_by_operator = kind.is_operator_request() || kind.is_operation();
             // Decay itself is classified as an operation.
-            kind != FaultKind::Decay && (kind.damages() || is_done_by_operator)
+            kind != FaultKind::Decay && (kind.destroys_durable_data() || is_done_by_operator)
         };
         let may_lose_a_copy = self.scenario.faults.iter().any(|window| may_remove_copy(window.fault.kind()));
         if may_lose_a_copy { 2 } else { 1 }

@@ -175,7 +175,7 @@ impl<A: Application> World<A> {
                 fault_stream_key(fault_id),
                 extra_millis_max * MICROS_PER_MILLI,
             );
-            self.effects.count(fault_id, FaultKind::SlowSync);
+            self.effects.record(fault_id, FaultKind::SlowSync);
         }
         micros
     }
@@ -253,7 +253,7 @@ impl<A: Application> World<A> {
     pub(super) fn deliver_job_result_later(&mut self, node: u64, result: impl Into<DriverInput>) {
         let shape = &self.scenario.shape;
         let now_millis = self.now / MILLISECOND;
-        let may_be_slow = !shape.is_liveness_mode_at(now_millis) && now_millis < shape.ends;
+        let may_be_slow = !shape.is_trial_active_at(now_millis) && now_millis < shape.ends;
         let stream = self.choices.stream(Draw::Job, node);
         let is_slow = stream.chance(1, 4) && may_be_slow;
         let millis_max = if is_slow { SLOW_JOB_MILLIS_MAX } else { JOB_MILLIS_MAX };
@@ -334,14 +334,14 @@ impl<A: Application> World<A> {
                 batches.map(|batch| u64::from(batch.length) + LogUsage::BATCH_OVERHEAD_BYTES).sum();
             let state_bytes = durable.snapshot.map_or(0, |snapshot| to_u64(snapshot.state.len()));
             let usage = LogUsage {
-                used: file_bytes,
-                records: record_bytes,
-                state: state_bytes,
+                directory_bytes: file_bytes,
+                record_bytes,
+                state_bytes,
                 snapshot_bytes,
-                segment: SEGMENT_BYTES,
+                segment_bytes: SEGMENT_BYTES,
                 segments_per_snapshot: host.segments_between_compactions_max,
             };
-            self.checkers.check_log_size(id, usage);
+            self.checkers.check_directory_size(id, usage);
         }
     }
 

@@ -9,7 +9,7 @@ use super::lifecycle::RESTART_DELAY_MILLIS;
 use super::{World, fault_stream_key};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::Exemption;
-use crate::cluster::storage::block_device::Cut;
+use crate::cluster::storage::block_device::CrashMode;
 use crate::cluster::world::decay::SEGMENT_BYTES;
 use crate::cluster::world::stored::InterruptedWrite;
 use crate::kit::faults::{Fault, FaultKind, Window};
@@ -68,7 +68,7 @@ impl<A: Application> World<A> {
                 let silent_command =
                     if self.scenario.shape.diverges_silently { self.app.silent_command(*node) } else { None };
                 if let Some(running_node) = self.host(*node).node() {
-                    running_node.state_machine().diverge(silent_command);
+                    running_node.state_machine().start_divergence(silent_command);
                     self.checkers.expect_divergence();
                 }
             }
@@ -78,7 +78,7 @@ impl<A: Application> World<A> {
             Fault::BitRot { node } => self.inject_bit_rot(*node, window),
             Fault::Pause { node } => {
                 if self.host(*node).process.is_some() {
-                    self.effects.count(window.id, FaultKind::Pause);
+                    self.effects.record(window.id, FaultKind::Pause);
                 }
                 let host = self.host(*node);
                 host.is_paused = true;
@@ -88,15 +88,15 @@ impl<A: Application> World<A> {
                 self.set_wall_clock(*node, *error_seconds, window.id)
             }
             Fault::ClockJump { node, ahead: jump_millis } => {
-                self.checkers.on_uneven_clocks();
+                self.checkers.on_monotonic_clock_fault();
                 self.host(*node).clock.jump(now, jump_millis * MILLISECOND);
                 if let Some(process_number) = self.host(*node).process_number() {
-                    self.effects.count(window.id, FaultKind::ClockJump);
+                    self.effects.record(window.id, FaultKind::ClockJump);
                     self.dispatch(Event::Timer { node: *node, process_number });
                 }
             }
             Fault::ClockDrift { node, ppm } => {
-                self.checkers.on_uneven_clocks();
+                self.checkers.on_monotonic_clock_fault();
                 self.host(*node).clock.set_drift(now, *ppm);
                 self.host(*node).clock_drift_fault_index = Some(fault_index);
             }
@@ -137,7 +137,7 @@ impl<A: Application> World<A> {
         self.kill_and_keep_down(node);
         let had_data = self.host(node).disk.wipe();
         if had_data {
-            self.effects.count(window.id, FaultKind::DiskWiped);
+            self.effects.record(window.id, FaultKind::DiskWiped);
         }
         self.checkers.on_disk_wiped(node);
     }
@@ -173,15 +173,15 @@ impl<A: Application> World<A> {
             }
             Fault::Divergence { node } => {
                 let Some(running_node) = self.host(*node).node() else { return };
-                let divergence_count = running_node.state_machine().converge();
+                let divergence_count = running_node.state_machine().end_divergence();
                 if divergence_count > 0 {
-                    self.effects.count(window.id, FaultKind::Divergence);
+                    self.effects.record(window.id, FaultKind::Divergence);
                     self.checkers.check_divergence_reported(self.roster.id(*node));
                 }
             }
             Fault::DiskFills { node } => {
                 if self.host(*node).disk.has_run_out_of_space() {
-                    self.effects.count(window.id, FaultKind::DiskFills);
+                    self.effects.record(window.id, FaultKind::DiskFills);
                 }
                 self.host(*node).disk.limit_free_space(None);
             }
@@ -208,7 +208,7 @@ impl<A: Application> World<A> {
             }
             Fault::Misdirection { node } => {
                 self.host(*node).disk.change_faults(|faults| faults.misdirects_by = None);
-                let has_misdirected_write = self.effects.had(window.id);
+                let has_misdirected_write = self.effects.had_effect(window.id);
                 if has_misdirected_write {
                     // The node finds the misdirected write only when it reads its disk again, so restart it.
                     self.restart_process(*node);
@@ -227,7 +227,7 @@ impl<A: Application> World<A> {
             window.fault.target() == Some(node) && window.fault.kind() == kind && window.begins <= now_millis
         });
         if let Some(window) = latest_window {
-            self.effects.count(window.id, kind);
+            self.effects.record(window.id, kind);
         }
     }
 
@@ -248,7 +248,7 @@ impl<A: Application> World<A> {
     /// Stops the process of a node until the fault ends.
     fn take_down(&mut self, node: u64, window: &Window) {
         if self.host(node).process.is_some() {
-            self.effects.count(window.id, window.fault.kind());
+            self.effects.record(window.id, window.fault.kind());
         }
         self.kill_and_keep_down(node);
     }
@@ -264,12 +264,12 @@ impl<A: Application> World<A> {
             self.host(node).may_have_unsynced_data = true;
             return self.take_down(node, &window);
         }
-        let crash_mode = window.fault.power_cut();
+        let crash_mode = window.fault.power_loss_mode();
         self.host(node).is_kept_down = true;
         let interrupted_write = self.end_process(node, crash_mode);
         // The fault counts only if it has lost data in its own way: for example, if `torn-writes` has torn a write.
         if let InterruptedWrite::Lost { is_typical: true } = interrupted_write {
-            self.effects.count(window.id, window.fault.kind());
+            self.effects.record(window.id, window.fault.kind());
         }
     }
 
@@ -290,7 +290,7 @@ impl<A: Application> World<A> {
 
     pub(super) fn on_brief_power_loss(&mut self, node: u64, process_number: u64) {
         if self.host(node).runs_process(process_number) {
-            self.end_process(node, Cut::Lost);
+            self.end_process(node, CrashMode::Lost);
             self.schedule_start(node, RESTART_DELAY_MILLIS);
         }
     }
@@ -311,7 +311,7 @@ impl<A: Application> World<A> {
         let Some(image) = host.old_disk_images.remove(&fault_index) else { return };
         let has_changed = host.disk.replace(image);
         if has_changed {
-            self.effects.count(window.id, FaultKind::OldDisk);
+            self.effects.record(window.id, FaultKind::OldDisk);
             self.checkers.on_disk_reverted(node);
         }
     }
@@ -321,8 +321,8 @@ impl<A: Application> World<A> {
         let mut rng = self.choices.stream(Draw::Fault, fault_stream_key(window.id)).clone();
         let flip_count = self.host(node).disk.flip_bits(&mut rng);
         if flip_count > 0 {
-            self.effects.count(window.id, FaultKind::BitRot);
-            self.checkers.on_damage(node);
+            self.effects.record(window.id, FaultKind::BitRot);
+            self.checkers.on_bit_rot(node);
         }
     }
 }

@@ -116,7 +116,7 @@ impl<A: Application> World<A> {
         let sent_message = self.send_forged_message(forger, victim, rng);
         let drops_after = self.drop_counts(victim);
         if drops_after.rejected > drops_before.rejected {
-            self.effects.count(fault_id, FaultKind::Forgery);
+            self.effects.record(fault_id, FaultKind::Forgery);
             reachable!(self.coverage, ForgeryRefused);
             self.checkers.count_check(Rule::Lies);
             return;

@@ -17,7 +17,7 @@ use crate::cluster::app::Application;
 use crate::cluster::checkers::Rule;
 use crate::cluster::world::identities::node_id;
 use crate::cluster::world::names::Address;
-use crate::kit::faults::{Fate, FaultKind, Host};
+use crate::kit::faults::{FaultKind, Host, NetworkOutcome};
 use crate::kit::quic::clock::WALL_START_SECONDS;
 use crate::kit::runtime::{MICROSECOND, MILLISECOND, SECOND};
 use crate::kit::trace::Record;
@@ -60,7 +60,7 @@ impl<A: Application> World<A> {
         let host = self.host(node);
         if host.process.is_some() && !host.is_paused {
             let process_number = host.last_process_number;
-            self.effects.count(fault_id, FaultKind::WallClock);
+            self.effects.record(fault_id, FaultKind::WallClock);
             let input = self.read_wall_clock(node);
             self.dispatch(Event::Input { node, process_number, input: input.into() });
         }
@@ -166,13 +166,15 @@ impl<A: Application> World<A> {
         }
         let from = Host(from);
         let to = Host(to);
-        let outcome = self.gossip_faults.fate(from, to, length, self.now, &mut self.effects);
+        let outcome = self.gossip_faults.decide_outcome(from, to, length, self.now, &mut self.effects);
         self.trace.record(self.now, &Record::Message { from, to, fate: outcome });
         match outcome {
             // QUIC drops damaged packets.
-            Fate::Dropped(_) | Fate::Delivered { damage: Some(_), .. } => Vec::new(),
-            Fate::Delivered { delay: delay_micros, again: None, damage: None, .. } => vec![delay_micros],
-            Fate::Delivered {
+            NetworkOutcome::Dropped(_) | NetworkOutcome::Delivered { damage: Some(_), .. } => Vec::new(),
+            NetworkOutcome::Delivered { delay: delay_micros, again: None, damage: None, .. } => {
+                vec![delay_micros]
+            }
+            NetworkOutcome::Delivered {
                 delay: delay_micros,
                 again: Some(duplicate_delay_micros),
                 damage: None,

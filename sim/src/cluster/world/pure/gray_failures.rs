@@ -120,7 +120,7 @@ impl<A: Application> World<A> {
             return;
         }
         self.gray_failure_index = Some(fault_index);
-        self.effects.count(self.scenario.faults[fault_index].id, FaultKind::Ailment);
+        self.effects.record(self.scenario.faults[fault_index].id, FaultKind::Ailment);
         match failure {
             Ailment::SlowDisks => {
                 if let Some(leader_host) = self.established_leader() {

@@ -67,7 +67,7 @@ impl<A: Application> World<A> {
         // In a run without faults, a leader must hand over its leadership. Only a transfer that has begun and then outlasts
         // the timeout excuses it.
         let is_run_without_faults = self.scenario.shape.trial == Some(Trial::Graceful);
-        let is_excused = |term| !is_shutdown_complete && self.checkers.has_transferred(term);
+        let is_excused = |term| !is_shutdown_complete && self.checkers.has_begun_transfer(term);
         if is_run_without_faults
             && let Some(soft_state) = process.soft_state()
             && soft_state.role == Role::Leader

@@ -18,7 +18,7 @@ use crate::cluster::checkers::databases::Contents;
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::shape::Store;
-use crate::cluster::storage::block_device::{Cut, DiskFaults};
+use crate::cluster::storage::block_device::{CrashMode, DiskFaults};
 use crate::cluster::world::identities::store_owner;
 use crate::cluster::world::inventory::starts_after_quarantine;
 use crate::cluster::world::names::Address;
@@ -220,7 +220,7 @@ impl<A: Application> World<A> {
     pub(super) fn on_started(&mut self, node: u64, peers_to_dial: Vec<Address>) {
         let now = self.now;
         let process_number = self.host(node).last_process_number;
-        self.coverage.started(node);
+        self.coverage.on_start(node);
         if process_number > 1 {
             self.restart_count += 1;
         }
@@ -321,7 +321,7 @@ impl<A: Application> World<A> {
 
     /// Kills the process of a node, if one runs. The host keeps its power.
     pub(super) fn kill_process(&mut self, node: u64) {
-        self.end_process(node, Cut::Killed);
+        self.end_process(node, CrashMode::Killed);
     }
 
     /// Kills the process of a node, which does not start again until a fault ends.
@@ -337,7 +337,7 @@ impl<A: Application> World<A> {
     }
 
     /// Ends the process of a node with a crash. Returns what happened to the write in progress.
-    pub(super) fn end_process(&mut self, node: u64, crash_mode: Cut) -> InterruptedWrite {
+    pub(super) fn end_process(&mut self, node: u64, crash_mode: CrashMode) -> InterruptedWrite {
         let stream_key = process_key(node, self.host(node).last_process_number);
         let mut rng = self.choices.stream(Draw::PowerLoss, stream_key).clone();
         let host = self.host(node);

@@ -95,10 +95,10 @@ impl<A: Application> World<A> {
             }
             let is_recording = true;
             Recorded::new(state_machine, is_recording)
-                .recording_changes(self.has_state_on_disk)
+                .with_change_recording(self.has_state_on_disk)
                 .with_default_methods(self.scenario.shape.has_default_methods)
         };
-        state_machine.update(|status| status.is_offloaded = self.scenario.shape.offloads);
+        state_machine.update_status(|status| status.is_offloaded = self.scenario.shape.offloads);
         Ok(state_machine)
     }
 
@@ -109,7 +109,7 @@ impl<A: Application> World<A> {
             let fails_to_restore =
                 self.active_faults().any(|window| window.fault == Fault::FailingRestore { node });
             if let Some(running_node) = host.node() {
-                running_node.state_machine().update(|status| {
+                running_node.state_machine().update_status(|status| {
                     status.is_poisoned = is_poisoned;
                     status.fails_to_restore = fails_to_restore;
                 });
@@ -135,7 +135,7 @@ impl<A: Application> World<A> {
             self.checkers
                 .record_violation(Rule::Formation, format!("a cluster has formed although {}", window.fault));
         }
-        self.effects.count(window.id, FaultKind::WrongFounder);
+        self.effects.record(window.id, FaultKind::WrongFounder);
         self.kill_process(node);
         self.host(node).disk.wipe();
         self.checkers.on_disk_wiped(node);
@@ -149,7 +149,7 @@ impl<A: Application> World<A> {
             return self.on_database_failure(node, &failure.to_string());
         }
         let is_caused_by_poison =
-            failure.message == INJECTED_FAULT_MESSAGE && self.checkers.is_poison(failure.index);
+            failure.message == INJECTED_FAULT_MESSAGE && self.checkers.has_poison_pill_at(failure.index);
         let asks_for_correction = Halt::StateMachineFailed(failure.clone()).needs_correction();
         if !is_caused_by_poison || !asks_for_correction {
             self.checkers.record_violation(
@@ -170,7 +170,7 @@ impl<A: Application> World<A> {
         let mut duration = stream.between(20, 300) * MICROSECOND;
         let mut steps_max = UNLIMITED_STEPS;
         if let Some(Slowdown { fault_id, command_time, query_time_max, ends_at }) = slowdown {
-            self.effects.count(fault_id, FaultKind::SlowMachine);
+            self.effects.record(fault_id, FaultKind::SlowMachine);
             // A job takes at least one step, even if a command is longer than the time slice.
             let commands_per_slice = (BATCH_TIME_SLICE / command_time.max(1)).max(1);
             steps_max = unapplied_count.clamp(1, commands_per_slice);

@@ -322,7 +322,7 @@ impl<A: Application> World<A> {
     }
 
     /// Handles all events before the time `end`. Returns `false` if the run is over.
-    pub fn play_until(&mut self, end: Duration) -> bool {
+    pub fn run_until(&mut self, end: Duration) -> bool {
         let end_nanos = saturating_u64(end.as_nanos());
         while self.queue.next_at().is_some_and(|event_at| event_at < end_nanos) {
             if !self.step() {
@@ -335,13 +335,13 @@ impl<A: Application> World<A> {
     /// Replaces the seed of all later random draws: delays, losses, the calls of clients, the latency of disks, and
     /// the seeds of processes that start later. The plan of faults stays the same, and so does the random state of
     /// running processes.
-    pub fn redraw(&mut self, seed: Seed) {
+    pub fn reseed(&mut self, seed: Seed) {
         self.seed = seed;
-        self.network_faults.redraw(seed.child(NETWORK_SEED_NAME, 0));
-        self.gossip_faults.redraw(seed.child(GOSSIP_SEED_NAME, 0));
+        self.network_faults.reseed(seed.child(NETWORK_SEED_NAME, 0));
+        self.gossip_faults.reseed(seed.child(GOSSIP_SEED_NAME, 0));
         self.choices = Choices::new(seed.child("choices", 0));
         self.reseed_clients();
-        self.workload.redraw(seed.child("programs", 0));
+        self.workload.reseed(seed.child("programs", 0));
     }
 
     /// Handles the next event. Returns `false` if the run is over.
@@ -377,7 +377,7 @@ impl<A: Application> World<A> {
             events: self.event_count,
             elections: self.election_count,
             restarts: self.restart_count,
-            records: self.trace.records(),
+            records: self.trace.record_count(),
             hash: self.trace.hash(),
             undecided: self.is_linearizability_undecided,
             forgiven: self.checkers.has_stopped_checking(),

@@ -12,10 +12,10 @@ use super::links::{Departure, LinkMessage, SendOutcome};
 use super::process::Route;
 use super::{World, link_stream_key};
 use crate::cluster::app::Application;
-use crate::cluster::checkers::{Rule, level_of};
+use crate::cluster::checkers::{Rule, required_level_of};
 use crate::cluster::world::identities::node_id;
 use crate::cluster::world::names::Address;
-use crate::kit::faults::{Damage, Fate, Fault, FaultKind, Host, Window};
+use crate::kit::faults::{Damage, Fault, FaultKind, Host, NetworkOutcome, Window};
 use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 use crate::kit::trace::Record;
 use crate::reachable;
@@ -146,7 +146,7 @@ impl<A: Application> World<A> {
             return self.deliver_client_message(path, leaves_at, link_message);
         };
         let outcome = self.decide_outcome(from, to, || length_of(&message));
-        let Fate::Delivered {
+        let NetworkOutcome::Delivered {
             delay: delay_micros,
             overtakes,
             again: duplicate_delay_micros,
@@ -160,7 +160,7 @@ impl<A: Application> World<A> {
         // A wrong receiver with a lower feature level would drop the message. It gets no copy, or the checkers would
         // blame the sender.
         if let Some(Host(wrong_host)) = misdelivered_to
-            && level_of(&message) <= self.host(wrong_host).feature_level
+            && required_level_of(&message) <= self.host(wrong_host).feature_level
         {
             let envelope = Envelope { receiver: self.configured_id(wrong_host), ..envelope };
             let event = Event::Message { envelope, to: wrong_host, message: message.clone() };
@@ -186,17 +186,17 @@ impl<A: Application> World<A> {
         length: impl FnOnce() -> usize,
     ) -> Option<u64> {
         match self.decide_outcome(from, to, length) {
-            Fate::Delivered { delay: delay_micros, overtakes, damage: None, .. } => {
+            NetworkOutcome::Delivered { delay: delay_micros, overtakes, damage: None, .. } => {
                 let earliest_arrival = leaves_at + delay_micros * MICROSECOND;
                 Some(self.arrivals.schedule((Host(from), Host(to)), earliest_arrival, overtakes))
             }
             // QUIC drops a damaged packet.
-            Fate::Delivered { .. } | Fate::Dropped(_) => None,
+            NetworkOutcome::Delivered { .. } | NetworkOutcome::Dropped(_) => None,
         }
     }
 
     /// Applies the faults of the network to a packet. `length` is expensive, so it is called only if a fault depends on it.
-    fn decide_outcome(&mut self, from: u64, to: u64, length: impl FnOnce() -> usize) -> Fate {
+    fn decide_outcome(&mut self, from: u64, to: u64, length: impl FnOnce() -> usize) -> NetworkOutcome {
         let needs_length = self
             .network_faults
             .active()
@@ -205,7 +205,7 @@ impl<A: Application> World<A> {
         let length = if needs_length { length() } else { 0 };
         let from = Host(from);
         let to = Host(to);
-        let outcome = self.network_faults.fate(from, to, length, self.now, &mut self.effects);
+        let outcome = self.network_faults.decide_outcome(from, to, length, self.now, &mut self.effects);
         self.trace.record(self.now, &Record::Message { from, to, fate: outcome });
         outcome
     }
@@ -216,7 +216,7 @@ impl<A: Application> World<A> {
             // The connection was to the node that had this address before.
             return;
         }
-        let required_level = level_of(&message);
+        let required_level = required_level_of(&message);
         let input = Input::Message { from: node_id(sender), message };
         let supported_level = self.host(receiving_host).feature_level;
         if required_level > supported_level {

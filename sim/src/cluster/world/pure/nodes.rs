@@ -86,7 +86,7 @@ impl<A: Application> World<A> {
         // A drift has had an effect once a timer has fired by the drifting clock.
         if let Some(fault_index) = host.clock_drift_fault_index {
             let window = &self.scenario.faults[fault_index];
-            self.effects.count(window.id, window.fault.kind());
+            self.effects.record(window.id, window.fault.kind());
         }
     }
 

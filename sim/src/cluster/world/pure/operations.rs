@@ -118,11 +118,11 @@ impl<A: Application> World<A> {
             }
             Fault::WrongFounder { node, .. } => self.correct_initial_member(*node, window),
             // The run ends if the fault had an effect, that is, if the disk was replaced.
-            Fault::SplitBrain { .. } => self.is_over = self.effects.had(window.id),
+            Fault::SplitBrain { .. } => self.is_over = self.effects.had_effect(window.id),
             Fault::TwoNames => self.names.use_aliases = false,
             Fault::Relocation => {
                 self.names.have_moved = true;
-                self.effects.count(window.id, FaultKind::Relocation);
+                self.effects.record(window.id, FaultKind::Relocation);
                 for node in 1..=self.scenario.shape.nodes {
                     self.host(node).is_kept_down = false;
                     self.start_soon(node);
@@ -210,10 +210,10 @@ impl<A: Application> World<A> {
         });
         match recovered {
             Ok((database_contents, survivor_state, durable)) => {
-                self.effects.count(window.id, window.fault.kind());
+                self.effects.record(window.id, window.fault.kind());
                 // Some of the lost nodes may run again beside the new cluster.
                 self.restart_lost_nodes(node, &survivor_state.durable);
-                self.checkers.adopt_rows(&self.app, database_contents, &durable);
+                self.checkers.adopt_survivor_database(&self.app, database_contents, &durable);
                 self.checkers.on_recovery(node, &survivor_state, &durable);
                 self.start_soon(node);
             }
@@ -244,7 +244,7 @@ impl<A: Application> World<A> {
             self.host(node).disk.wipe();
             self.checkers.on_disk_wiped(node);
         }
-        self.effects.count(window.id, window.fault.kind());
+        self.effects.record(window.id, window.fault.kind());
         self.start_soon(node);
     }
 
@@ -284,7 +284,7 @@ impl<A: Application> World<A> {
     /// Counts an effect of the first fault of this kind. Use it for kinds of which a plan has at most one.
     pub(super) fn count_effect_of_kind(&mut self, kind: FaultKind) {
         if let Some(window) = self.scenario.faults.iter().find(|window| window.fault.kind() == kind) {
-            self.effects.count(window.id, kind);
+            self.effects.record(window.id, kind);
         }
     }
 }

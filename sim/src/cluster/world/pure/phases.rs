@@ -94,7 +94,7 @@ impl<A: Application> World<A> {
         let is_all_done = have_lost_nodes_stopped && has_caught_up;
         // The fault `decay` may still damage a snapshot. The run waits until all damage is repaired.
         self.decay_after_workload();
-        self.checkers.set_unrepaired(self.describe_unrepaired_store(&remaining_nodes));
+        self.checkers.set_unrepaired_damage(self.describe_unrepaired_store(&remaining_nodes));
         self.phases.try_end(
             &self.scenario.shape,
             self.now / MILLISECOND,

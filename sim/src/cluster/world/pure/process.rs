@@ -430,9 +430,9 @@ impl<M: StateMachine> Process<M> {
         let RunningNode::Current(driven) = &mut self.running_node else { return T::default() };
         // Discard the work that other nodes have counted on this thread.
         let _ = effort::take();
-        driven.node.state_machine().update(|status| status.is_on_task = true);
+        driven.node.state_machine().update_status(|status| status.is_on_node_task = true);
         let result = call(driven);
-        driven.node.state_machine().update(|status| status.is_on_task = false);
+        driven.node.state_machine().update_status(|status| status.is_on_node_task = false);
         self.step_effort += effort::take();
         result
     }
@@ -475,7 +475,7 @@ fn copy_of_state_machine<M: StateMachine>(
     state_machine
         .restore_as(version, &original.snapshot())
         .expect("a state machine reads what it has written");
-    Some(state_machine.with_records_of(original))
+    Some(state_machine.with_wrapper_state_of(original))
 }
 
 // `encode_image` and `decode_image` are neither generic nor inlined, so they are not compiled again for each application.

@@ -116,7 +116,7 @@ impl SimulatedTransport for Transport {
 }
 
 impl WorkloadEnvironment for Outbox {
-    fn client_of(
+    fn client_with_certificate(
         &self,
         only_address: Option<PeerName>,
         holder: Holder,
@@ -132,7 +132,7 @@ impl WorkloadEnvironment for Outbox {
                 // Each client lists the hosts, which are numbered from 1, in another rotation.
                 let host_count = to_u64(outbox.node_ids.len());
                 let hosts = (0..host_count).map(|position| (client_number + position) % host_count + 1);
-                hosts.map(|host| Names::default().own(host).name()).collect()
+                hosts.map(|host| Names::default().advertised_by(host).name()).collect()
             }
         };
         let first_authority_index = 0;

@@ -104,7 +104,7 @@ impl<A: Application> World<A> {
                 self.armed_faults.push(armed_fault);
                 continue;
             }
-            self.effects.count(window.id, FaultKind::Strike);
+            self.effects.record(window.id, FaultKind::Strike);
             self.coverage.hit(transition.into());
             // If there is no peer or no leader, the host of the step is the victim.
             match victim {

@@ -150,7 +150,7 @@ impl<A: Application> World<A> {
             return self.run_worker(client_index, is_fault_phase, is_work_over);
         }
         // The scenario may plan a pause of all calls that go through the Raft log.
-        if let Some(idle_until_millis) = self.scenario.shape.idle_until(Traffic::Log, now / MILLISECOND) {
+        if let Some(idle_until_millis) = self.scenario.shape.paused_until(Traffic::Log, now / MILLISECOND) {
             worker.next_call_at = idle_until_millis * MILLISECOND;
         }
         if is_work_over {
@@ -172,7 +172,7 @@ impl<A: Application> World<A> {
         worker.ticket.operation += 1;
         let timeout_millis = if !is_fault_phase {
             // After the faults, each call must succeed.
-            shape.timeout_after_faults()
+            shape.timeout_after_faults_ms()
         } else if worker.rng.chance(1, SHORT_TIMEOUT_ONE_IN) {
             worker.rng.between(SHORT_TIMEOUT_MILLIS.start, SHORT_TIMEOUT_MILLIS.end)
         } else {
@@ -277,7 +277,7 @@ impl<A: Application> World<A> {
             // Adding 1 keeps the half-open range from becoming empty.
             think_millis_max = think_millis_max / 4 + 1;
         }
-        let slowdown_factor = self.scenario.shape.pace_at(now / MILLISECOND);
+        let slowdown_factor = self.scenario.shape.pause_factor_at(now / MILLISECOND);
         let think_time = worker.rng.between(think_millis_min * MILLISECOND, think_millis_max * MILLISECOND);
         worker.next_call_at = now + slowdown_factor * think_time;
         if let Outcome::Done { .. } = outcome {

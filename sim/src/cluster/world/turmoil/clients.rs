@@ -49,7 +49,7 @@ impl ClientHost {
 }
 
 impl WorkloadEnvironment for ClientHost {
-    fn client_of(
+    fn client_with_certificate(
         &self,
         only_address: Option<PeerName>,
         holder: Holder,
@@ -103,7 +103,7 @@ pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<()
     let Shared { site: Site { seed, shape, trace, .. }, app, workload, history, .. } = shared.clone();
     let has_relocation = scenario.faults.iter().any(|window| window.fault == Fault::Relocation);
     let moved_names = Names { have_moved: true, ..Names::default() };
-    let addresses_of = |names: Names| (1..=shape.nodes).map(move |node| names.own(node).name());
+    let addresses_of = |names: Names| (1..=shape.nodes).map(move |node| names.advertised_by(node).name());
     let mut addresses: Vec<_> = addresses_of(Names::default()).collect();
     // If all nodes will move to new host names, the clients know both the old and the new ones.
     if has_relocation {
@@ -115,7 +115,7 @@ pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<()
     for number in 1..=shape.clients {
         let worker_seed = seed.child("client", number);
         let short_timeout = Duration::from_millis(shape.patience);
-        let long_timeout = Duration::from_millis(shape.timeout_after_faults());
+        let long_timeout = Duration::from_millis(shape.timeout_after_faults_ms());
         let worker = Worker {
             number,
             app: app.clone(),

@@ -24,7 +24,7 @@ use crate::cluster::checkers::databases::Contents;
 use crate::cluster::checkers::{Checkers, Exemption, Rule};
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::GOSSIP_PORT;
-use crate::cluster::storage::block_device::Cut;
+use crate::cluster::storage::block_device::CrashMode;
 use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::workload::embedder::Embedder;
 use crate::cluster::world::hosts::boxed_disk::with_boxed_disk;
@@ -85,9 +85,9 @@ pub(super) async fn run_node(
         if disk_faults.is_unreadable {
             lock(&shared.site.node_faults).count_effect(host, FaultKind::ReadErrors);
         }
-        let stream_key = process_key(host, *lock(&hardware.started));
+        let stream_key = process_key(host, *lock(&hardware.start_count));
         // The disk treats the end of the process as a kill, which may interrupt its last writes.
-        hardware.cut(Cut::Killed, shared.site.seed.stream("halt", stream_key));
+        hardware.cut(CrashMode::Killed, shared.site.seed.stream("halt", stream_key));
         let restart_delay = Duration::from_millis(rng.between(100, 1000));
         tokio::time::sleep(restart_delay).await;
     }
@@ -114,8 +114,8 @@ fn config_of(shared: &Shared, host: u64) -> Config {
 async fn run_process(shared: Shared, host: u64, installation: Installation) -> Result<Exit, Exit> {
     let Installation { hardware, certificate_number, stop_signal, embedder_history } = installation;
     let node_id = lock(&shared.roster).id(host);
-    *lock(&hardware.started) += 1;
-    let process_number = *lock(&hardware.started);
+    *lock(&hardware.start_count) += 1;
+    let process_number = *lock(&hardware.start_count);
     let durable =
         shared.site.open_disk(host, node_id, &hardware).map_err(|error| Exit::Refused(error.to_string()))?;
     if process_number > 1 {
@@ -123,7 +123,7 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     }
     let seed = shared.site.seed.child("node", process_key(host, process_number));
     let config = config_of(&shared, host);
-    let parts = shared.site.parts(host, &hardware, &config, durable, seed);
+    let parts = shared.site.bind_node_parts(host, &hardware, &config, durable, seed);
     let mut parts = parts.map_err(|error| Exit::Failed(error.to_string()))?;
     parts.storage.choose_runtime(&hardware.pause_gate);
     let holder =
@@ -246,9 +246,9 @@ fn open_state_machine(
     }
     let is_recording = true;
     let state_machine =
-        Recorded::new(state_machine, is_recording).recording_changes(shared.has_state_on_disk);
+        Recorded::new(state_machine, is_recording).with_change_recording(shared.has_state_on_disk);
     let state_machine = state_machine.with_default_methods(shared.site.shape.has_default_methods);
-    state_machine.update(|status| status.is_offloaded = shared.site.shape.offloads);
+    state_machine.update_status(|status| status.is_offloaded = shared.site.shape.offloads);
     Ok(state_machine)
 }
 

@@ -8,7 +8,7 @@ use turmoil::Sim;
 
 use super::run::Run;
 use super::shared::host_name;
-use crate::cluster::storage::block_device::Cut;
+use crate::cluster::storage::block_device::CrashMode;
 use crate::cluster::workload::actor::HostCommand;
 use crate::cluster::world::roster::VersionChange;
 use crate::kit::faults::Fault;
@@ -55,7 +55,7 @@ impl Run {
         let due_changes: Vec<_> = self.version_changes.extract_if(.., is_due).collect();
         for VersionChange { host, .. } in due_changes {
             if self.is_running(host) && self.stopping_host != Some(host) {
-                self.crash(sim, host, Cut::Killed);
+                self.crash(sim, host, CrashMode::Killed);
                 sim.bounce(host_name(host));
             }
         }
@@ -83,14 +83,14 @@ impl Run {
                 // The supervisor of a disabled node idles, so the host must restart. If a fault has crashed the host,
                 // it restarts at the end of the fault instead.
                 if sim.is_host_running(host_name(host)) {
-                    self.crash(sim, host, Cut::Killed);
+                    self.crash(sim, host, CrashMode::Killed);
                     sim.bounce(host_name(host));
                 }
             }
             HostCommand::Upgrade => lock(&roster).upgrade(host),
             HostCommand::Wipe(is_planned) => {
                 lock(&roster).disable(host);
-                self.crash(sim, host, Cut::Killed);
+                self.crash(sim, host, CrashMode::Killed);
                 lock(&self.hardware(host).disk).wipe();
                 lock(&self.shared.site.checkers).on_operator_wipe(node_id, is_planned);
                 sim.bounce(host_name(host));

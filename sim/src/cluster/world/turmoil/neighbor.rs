@@ -132,7 +132,7 @@ impl Neighbor {
         requests: &[Request],
     ) -> usize {
         let host = 1 + self.actor.below(self.actor.shape().nodes);
-        let node_address = Names::default().own(host).name();
+        let node_address = Names::default().advertised_by(host).name();
         let config = ClientConfig {
             addresses: vec![node_address.clone()],
             timeout: self.actor.random_millis(20, 1000),

@@ -10,7 +10,7 @@ use turmoil::Sim;
 
 use super::run::Run;
 use crate::cluster::checkers::Exemption;
-use crate::cluster::storage::block_device::Cut;
+use crate::cluster::storage::block_device::CrashMode;
 use crate::cluster::storage::offline::SurvivorState;
 use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::world::database::Binary;
@@ -25,7 +25,7 @@ impl Run {
         let initial_members =
             lock(&self.shared.site.checkers).stuck_initial_members(&self.scenario.shape, self.now_millis);
         for node in initial_members {
-            self.crash(sim, node, Cut::Killed);
+            self.crash(sim, node, CrashMode::Killed);
             lock(&self.hardware(node).disk).wipe();
             lock(&self.shared.site.checkers).on_disk_wiped(node);
             self.restart_soon(node);
@@ -41,7 +41,7 @@ impl Run {
             }
             // A restore begins with the backup that `end_operation` restores.
             Fault::Restore { node } if lock(&self.shared.site.checkers).is_member(*node) => {
-                self.crash(sim, *node, Cut::Killed);
+                self.crash(sim, *node, CrashMode::Killed);
                 let backup = lock(&self.hardware(*node).disk)
                     .back_up_with_binary(self.binary(*node), &store_owner(*node));
                 match backup {
@@ -57,7 +57,7 @@ impl Run {
             Fault::TwoNames => lock(&self.shared.site.network.names).use_aliases = true,
             Fault::Relocation => {
                 for node in 1..=self.scenario.shape.nodes {
-                    self.crash(sim, node, Cut::Killed);
+                    self.crash(sim, node, CrashMode::Killed);
                 }
             }
             _ => {}
@@ -69,7 +69,7 @@ impl Run {
         let wall_clock = wall_at(self.now_millis * MILLISECOND);
         match &window.fault {
             Fault::Recovery { node } if self.operation.has_recovery_begun => {
-                self.crash(sim, *node, Cut::Killed);
+                self.crash(sim, *node, CrashMode::Killed);
                 let has_state = lock(&self.hardware(*node).disk)
                     .can_continue_alone(self.binary(*node), &store_owner(*node));
                 if !has_state {
@@ -82,7 +82,7 @@ impl Run {
             Fault::Restore { node } => {
                 let Some(backup) = self.operation.backup.take() else { return };
                 self.retire_all_except(sim, *node);
-                self.crash(sim, *node, Cut::Killed);
+                self.crash(sim, *node, CrashMode::Killed);
                 let survivor_state = lock(&self.hardware(*node).disk).restore_with_binary(
                     self.binary(*node),
                     &store_owner(*node),
@@ -98,7 +98,7 @@ impl Run {
             Fault::TwoNames => lock(&self.shared.site.network.names).use_aliases = false,
             Fault::Relocation => {
                 lock(&self.shared.site.network.names).have_moved = true;
-                lock(&self.shared.site.node_faults).count_operation(FaultKind::Relocation);
+                lock(&self.shared.site.node_faults).count_operation_effect(FaultKind::Relocation);
                 for node in 1..=self.scenario.shape.nodes {
                     self.restart_soon(node);
                 }
@@ -121,7 +121,7 @@ impl Run {
         }
         let Some(node) = window.fault.target() else { return };
         self.operation.initial_member_fault_index = None;
-        self.crash(sim, node, Cut::Killed);
+        self.crash(sim, node, CrashMode::Killed);
         if window.fault.kind() == FaultKind::FounderDamaged {
             // A quarantined store is what a node has after it has detected damage.
             lock(&self.shared.site.checkers).mark_damaged(node);
@@ -133,7 +133,7 @@ impl Run {
             lock(&self.hardware(node).disk).wipe();
             lock(&self.shared.site.checkers).on_disk_wiped(node);
         }
-        lock(&self.shared.site.node_faults).count_operation(window.fault.kind());
+        lock(&self.shared.site.node_faults).count_operation_effect(window.fault.kind());
         // It also gets a new certificate, which is the worst case: with a new key, the initial member cannot reset the
         // connections that its peers still use.
         *lock(&self.installation(node).certificate_number) += 1;
@@ -155,7 +155,7 @@ impl Run {
             if node == survivor || self.scenario.shape.is_successor(node) {
                 continue;
             }
-            self.crash(sim, node, Cut::Killed);
+            self.crash(sim, node, CrashMode::Killed);
             lock(&self.shared.roster).retire(node);
         }
     }
@@ -177,8 +177,12 @@ impl Run {
         });
         match recovered {
             Ok((database_contents, survivor_state, durable)) => {
-                lock(&self.shared.site.node_faults).count_operation(window.fault.kind());
-                lock(&self.shared.site.checkers).adopt_rows(&self.shared.app, database_contents, &durable);
+                lock(&self.shared.site.node_faults).count_operation_effect(window.fault.kind());
+                lock(&self.shared.site.checkers).adopt_survivor_database(
+                    &self.shared.app,
+                    database_contents,
+                    &durable,
+                );
                 lock(&self.shared.site.checkers).on_recovery(node, &survivor_state, &durable);
                 self.restart_soon(node);
             }

@@ -21,7 +21,7 @@ use crate::cluster::app::history::History;
 use crate::cluster::checkers::{Checkers, Rule};
 use crate::cluster::scenario::Scenario;
 use crate::cluster::scenario::shape::{Shape, Store};
-use crate::cluster::storage::block_device::Cut;
+use crate::cluster::storage::block_device::CrashMode;
 use crate::cluster::storage::offline::OfflineBackup;
 use crate::cluster::workload::actor::WorldHandle;
 use crate::cluster::workload::default_app::DefaultApp;
@@ -170,7 +170,7 @@ impl Run {
 
     fn run_to_end(&mut self) {
         // Seed the randomness of TLS.
-        entropy::begin(self.shared.site.seed);
+        entropy::seed_rng(self.shared.site.seed);
         let mut sim = turmoil::Builder::new()
             .rng_seed(self.shared.site.seed.stream("turmoil", 0).draw())
             .epoch(UNIX_EPOCH)
@@ -251,7 +251,7 @@ impl Run {
             }
             let begins = step_kind == StepKind::Begin;
             // This alone begins or ends a fault of the network or a slow sync.
-            self.shared.site.switch(self.now_millis, &window, begins);
+            self.shared.site.toggle_fault(self.now_millis, &window, begins);
             if begins { self.begin_fault(sim, fault_index, &window) } else { self.end_fault(sim, &window) }
         }
         self.crash_due_hosts(sim);
@@ -275,11 +275,11 @@ impl Run {
                     .insert(*node, PendingCrash { fault_index, waiting_since: self.now_millis });
             }
             Fault::Restart { node } => {
-                self.crash(sim, *node, Cut::Killed);
+                self.crash(sim, *node, CrashMode::Killed);
                 self.count_effect(*node, kind);
             }
             Fault::DiskWiped { node } => {
-                self.crash(sim, *node, Cut::Killed);
+                self.crash(sim, *node, CrashMode::Killed);
                 let had_data = lock(&self.hardware(*node).disk).wipe();
                 self.shared.site.network.keep_old_address_until(*node, self.scenario.shape.faults_until);
                 lock(&self.shared.site.checkers).on_disk_wiped(*node);
@@ -288,7 +288,7 @@ impl Run {
                 }
             }
             Fault::OldDisk { node, .. } => {
-                self.crash(sim, *node, Cut::Killed);
+                self.crash(sim, *node, CrashMode::Killed);
                 let Some(image) = self.old_disk_images.remove(&fault_index) else { return };
                 let has_changed = lock(&self.hardware(*node).disk).replace(image);
                 if has_changed {
@@ -297,11 +297,11 @@ impl Run {
                 }
             }
             Fault::BitRot { node } => {
-                self.crash(sim, *node, Cut::Killed);
+                self.crash(sim, *node, CrashMode::Killed);
                 let mut rng = self.shared.site.seed.stream("bit rot", window.id);
                 let flip_count = lock(&self.hardware(*node).disk).flip_bits(&mut rng);
                 if flip_count > 0 {
-                    lock(&self.shared.site.checkers).on_damage(*node);
+                    lock(&self.shared.site.checkers).on_bit_rot(*node);
                     self.count_effect(*node, kind);
                 }
             }
@@ -318,7 +318,7 @@ impl Run {
             }
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 let begins = true;
-                self.hardware(*node).switch_disk_fault(&window.fault, begins, self.scenario.seed);
+                self.hardware(*node).toggle_disk_fault(&window.fault, begins, self.scenario.seed);
             }
             Fault::Misdirection { node } => {
                 let mut rng = self.shared.site.seed.stream("misdirection", window.id);
@@ -356,13 +356,13 @@ impl Run {
             }
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 let begins = false;
-                self.hardware(*node).switch_disk_fault(&window.fault, begins, self.scenario.seed);
+                self.hardware(*node).toggle_disk_fault(&window.fault, begins, self.scenario.seed);
             }
             Fault::Misdirection { node } => {
                 lock(&self.hardware(*node).disk).change_faults(|faults| faults.misdirects_by = None);
                 if lock(&self.shared.site.node_faults).had_effect(window.id) {
                     // The node finds the misdirected write when it reads its disk again, so it restarts.
-                    self.crash(sim, *node, Cut::Killed);
+                    self.crash(sim, *node, CrashMode::Killed);
                     self.restart_soon(*node);
                 }
             }
@@ -386,7 +386,7 @@ impl Run {
         }
         for (node, fault_index) in due_crashes {
             let fault = self.scenario.faults[fault_index].fault.clone();
-            let interrupted_write = self.crash(sim, node, fault.power_cut());
+            let interrupted_write = self.crash(sim, node, fault.power_loss_mode());
             // The fault counts only if it had its distinctive effect, such as a torn write.
             if let InterruptedWrite::Lost { is_typical: true } = interrupted_write {
                 self.count_effect(node, fault.kind());
@@ -395,16 +395,16 @@ impl Run {
     }
 
     /// Ends the process of a host. Returns what happened to the write in progress.
-    pub(super) fn crash(&mut self, sim: &mut Sim<'_>, node: u64, crash_mode: Cut) -> InterruptedWrite {
+    pub(super) fn crash(&mut self, sim: &mut Sim<'_>, node: u64, crash_mode: CrashMode) -> InterruptedWrite {
         self.pending_restarts.remove(&node);
         self.pending_crashes.remove(&node);
         let hardware = self.hardware(node).clone();
-        let stream_key = process_key(node, *lock(&hardware.started));
+        let stream_key = process_key(node, *lock(&hardware.start_count));
         let mut rng = self.shared.site.seed.stream("power loss", stream_key);
         // Cut the disk first: writes that a process makes while it ends must not be saved.
         let interrupted_write = lock(&hardware.disk).cut(crash_mode, &mut rng);
         // Announce the next process already, so that the coverage forgets what it has seen of this one.
-        lock(&self.shared.site.coverage).started(node);
+        lock(&self.shared.site.coverage).on_start(node);
         hardware.pause_gate.open();
         sim.crash(host_name(node));
         interrupted_write
@@ -437,7 +437,7 @@ impl Run {
             events: 0,
             elections,
             restarts,
-            records: trace.records(),
+            records: trace.record_count(),
             hash: trace.hash(),
             undecided: self.is_linearizability_undecided,
             forgiven: checkers.has_stopped_checking(),

@@ -86,7 +86,7 @@ impl Worker {
     /// Draws the pause before the next call.
     fn draw_think_time(&self, rng: &mut Stream) -> Duration {
         let (start_millis, end_millis) = self.actor.shape().think;
-        let slowdown_factor = self.actor.shape().pace_at(self.actor.millis_elapsed());
+        let slowdown_factor = self.actor.shape().pause_factor_at(self.actor.now_ms());
         Duration::from_millis(slowdown_factor * rng.between(start_millis, end_millis))
     }
 

@@ -21,12 +21,12 @@ use self::marks::Mark;
 use self::site::Site;
 use super::fleet::Fleet;
 use crate::components::Outcome;
-use crate::kit::runtime::panics::caught;
+use crate::kit::runtime::panics::catch_panic;
 
 /// Runs one seed. With `verbose`, it prints the events of the run.
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut site = Site::new(Fleet::new(Seed::new(seed).stream("drills", 0), verbose));
-    let result = caught(|| operator::operate(&mut site));
+    let result = catch_panic(|| operator::operate(&mut site));
     Outcome { marks: site.marks.including(Mark::ALL), violation: result.err(), ..Outcome::default() }
 }

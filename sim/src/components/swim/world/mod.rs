@@ -174,11 +174,11 @@ pub struct World {
     /// Time at which a member was first pinged while it was down, by its slot.
     pub first_ping_while_down: BTreeMap<usize, Instant>,
     /// Whether all invariants and transitions are checked after each step.
-    pub is_checked: bool,
+    pub checks_each_step: bool,
     /// What each table said at its last check, by the slot of the table's owner and the ID of the listed member.
     last_claims: SortedMap<(usize, NodeId), Claim>,
     /// Number of queued events and timers that have been handled.
-    pub events: u64,
+    pub handled_event_count: u64,
     /// Number of datagrams sent.
     pub datagram_count: u64,
     /// Hash of the datagrams and the reported events so far.
@@ -247,9 +247,9 @@ impl World {
             reported_events: Vec::new(),
             event_filter: |_| false,
             first_ping_while_down: BTreeMap::new(),
-            is_checked: false,
+            checks_each_step: false,
             last_claims: SortedMap::new(),
-            events: 0,
+            handled_event_count: 0,
             datagram_count: 0,
             trace: 0,
             setting,
@@ -258,7 +258,7 @@ impl World {
             let slot = world.add_slot();
             world.start(slot);
         }
-        if world.setting.is_warm {
+        if world.setting.starts_converged {
             world.introduce_all();
         }
         world
@@ -306,12 +306,12 @@ impl World {
         // The very first process needs no seed members, and neither do members that know each other from the start.
         let is_first_process = slot == 0 && host.boot_number == 1;
         let needs_no_seeds =
-            if self.setting.is_warm { self.now == Instant::ORIGIN } else { is_first_process };
+            if self.setting.starts_converged { self.now == Instant::ORIGIN } else { is_first_process };
         let cluster = "swim".parse().expect("a name");
         let mut config = Config::new(host.id, cluster, host.address, host.boot_number);
         config.timing = self.setting.timing;
         config.caution = self.setting.caution;
-        config.zone = u16::try_from(slot % self.setting.zones).expect("a few zones");
+        config.zone = u16::try_from(slot % self.setting.zone_count).expect("a few zones");
         config.metadata.clone_from(&host.metadata);
         config.seeds = if !self.setting.seeds.is_empty() {
             self.setting.seeds.clone()
@@ -434,12 +434,12 @@ impl World {
     }
 
     /// Puts all members on the same side again.
-    pub fn reunite(&mut self) {
+    pub fn heal_partition(&mut self) {
         self.sides.fill(MAIN_SIDE);
     }
 
     /// Cuts the path from one member to another, in this direction only.
-    pub fn cut(&mut self, from: usize, to: usize) {
+    pub fn cut_path(&mut self, from: usize, to: usize) {
         self.cut_paths.insert(Path { from, to });
     }
 
@@ -477,7 +477,7 @@ impl World {
     /// Advances the clock to the time of an event or a timer, and counts it.
     fn advance_to_event(&mut self, at_ns: u64) {
         self.now = Instant::from_nanos(at_ns);
-        self.events += 1;
+        self.handled_event_count += 1;
     }
 
     /// Runs for some time.
@@ -609,7 +609,7 @@ impl World {
                 None => self.timers.clear(slot),
             }
         }
-        if self.is_checked {
+        if self.checks_each_step {
             self.check_member(slot);
         }
     }

@@ -9,7 +9,7 @@ use super::{MemberEvent, World, original_slot_at};
 
 impl World {
     /// Restarts two members, each at the address of the other one.
-    pub fn swap(&mut self, first_slot: usize, second_slot: usize) {
+    pub fn swap_addresses(&mut self, first_slot: usize, second_slot: usize) {
         self.crash(first_slot);
         self.crash(second_slot);
         let first_address = self.hosts[first_slot].address;
@@ -36,7 +36,7 @@ impl World {
     }
 
     /// Sets the addresses that the name server of a member returns for a name.
-    pub fn set_addresses(&mut self, slot: usize, name: &PeerName, addresses: Vec<SocketAddr>) {
+    pub fn set_dns_record(&mut self, slot: usize, name: &PeerName, addresses: Vec<SocketAddr>) {
         self.hosts[slot].dns_records.insert(name.clone(), addresses);
     }
 

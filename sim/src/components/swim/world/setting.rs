@@ -22,11 +22,11 @@ pub struct Setting {
     /// Datagrams per million that are lost.
     pub loss_ppm: u64,
     /// Whether all members know each other from the start, instead of joining through the seed members.
-    pub is_warm: bool,
+    pub starts_converged: bool,
     /// Names of the seed members, which a member contacts to join. If it is empty, they are the first three members.
     pub seeds: Vec<PeerName>,
     /// Number of failure domains. Members are assigned to them round-robin.
-    pub zones: usize,
+    pub zone_count: usize,
     /// Maximum size of a datagram in bytes. Longer ones are lost on every path, as behind a tunnel with a smaller
     /// MTU.
     pub datagram_bytes_max: usize,
@@ -43,9 +43,9 @@ impl Setting {
             caution: Caution::ALL,
             latency: Duration::from_micros(200)..Duration::from_millis(2),
             loss_ppm: 0,
-            is_warm: true,
+            starts_converged: true,
             seeds: Vec::new(),
-            zones: 1,
+            zone_count: 1,
             datagram_bytes_max: usize::MAX,
         }
     }

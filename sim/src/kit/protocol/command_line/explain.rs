@@ -40,7 +40,7 @@ pub(super) fn write_timeline<P: Protocol>(
     let picture = Arc::new(Mutex::new(Picture::new(events_max)));
     let report = run_into_picture(protocol, scenario, &picture);
     let picture = lock(&picture);
-    let event_count = picture.events();
+    let event_count = picture.event_count();
     let output_path = argument_value::<PathBuf>(matches, "out");
     let drawn_count = event_count.min(events_max);
     let mut caption = build_caption(matches, scenario, &report, program);
@@ -56,7 +56,7 @@ pub(super) fn write_timeline<P: Protocol>(
 fn build_caption(matches: &ArgMatches, scenario: &Scenario, report: &Report, program: &str) -> Caption {
     let Scenario { seed, nodes: node_count, faults, .. } = scenario;
     let fault_count = faults.len();
-    let effective_count = report.effects.effective();
+    let effective_count = report.effects.effective_fault_count();
     let Report { simulated: duration, requests: request_count, replies: reply_count, .. } = report;
     let replay_command = match path_argument(matches, "file") {
         Some(file) => format!("{program} replay {}", file.display()),

@@ -144,7 +144,7 @@ fn run_and_print<P: Protocol>(
     let Scenario { seed, nodes: node_count, faults, .. } = scenario;
     println!("seed: {seed}, nodes: {node_count}, faults: {} (- had no effect)", faults.len());
     for window in faults {
-        let effect_marker = if report.effects.had(window.id) { ' ' } else { '-' };
+        let effect_marker = if report.effects.had_effect(window.id) { ' ' } else { '-' };
         println!(" {effect_marker}{}", describe_fault(window));
     }
     let Report { simulated: duration, requests: request_count, replies: reply_count, .. } = &report;

@@ -209,7 +209,7 @@ fn page_data<'a>(picture: &'a Picture, caption: &'a Caption) -> Data<'a> {
     let mut string_table = StringTable::default();
     let events = event_columns(picture, &lane_indexes, &mut string_table);
     let states = lanes.iter().map(|lane| state_columns(picture, *lane, &mut string_table)).collect();
-    let last_event_micros = picture.last_at();
+    let last_event_micros = picture.last_event_micros();
     let verdict = caption.verdict.as_ref();
     let last_event_index = picture.events.len().saturating_sub(1);
     Data {
@@ -410,7 +410,7 @@ mod tests {
     #[test]
     fn textual_state_has_no_numeric_fields() {
         let mut picture = Picture::new(10);
-        picture.event(1000, Lane::Node(1), Kind::Start, "it starts".to_owned());
+        picture.add_event(1000, Lane::Node(1), Kind::Start, "it starts".to_owned());
         picture.add_state(1000, 1, "has 3 votes".to_owned());
         picture.add_process_end(2000, 1);
         let data = data_of(&html(&picture, &Caption::default()));

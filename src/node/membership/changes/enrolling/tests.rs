@@ -36,7 +36,8 @@ fn token() -> [u8; 32] {
 fn order(cluster: &mut Cluster<KeyValue>, order: &EnrollmentRequest) -> EnrollmentResponse {
     loop {
         let request = NodeRequest::Enroll(order.clone()).into();
-        match cluster.ask(cluster.leader(), Caller::Operator, request).node_answer().expect("an answer") {
+        match cluster.ask(cluster.leader(), Caller::Operator, request).decode_node_reply().expect("an answer")
+        {
             EnrollmentResponse::Pending => cluster.pass(SECOND / 100),
             answer @ (EnrollmentResponse::Done
             | EnrollmentResponse::Refused(_)

@@ -1,7 +1,7 @@
 //! Changes the metadata, with a command or through the partition manager.
 //!
 //! Each result becomes a [claim](Actor::claim): a closure that says whether a state of the model explains the result, or
-//! returns `None` if it cannot tell. `state.ordered` is the metadata command that has led to the state, with its outcome.
+//! returns `None` if it cannot tell. `state.metadata_command` is the metadata command that has led to the state, with its outcome.
 #![expect(deprecated, reason = "released programs use `Recovery::Balanced`")]
 
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::reads::check_partition_lookup;
 use crate::cluster::app::names::FIRST_TOPIC;
-use crate::cluster::checkers::model::{DRAIN_BLOCKS_REPLICAS, FACTOR_CHANGES};
+use crate::cluster::checkers::model::{DRAIN_BLOCKS_REPLICAS_LEVEL, FACTOR_CHANGE_LEVEL};
 use crate::cluster::checkers::{State, When};
 use crate::cluster::workload::actor::{Actor, Phase};
 use crate::cluster::workload::admin::{REPLICAS_MAX, create_large_topic, create_random_topic, draw_command};
@@ -27,7 +27,7 @@ use crate::cluster::workload::generator::caller::{CallResult, Caller, may_have_w
 pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller) -> CallResult {
     let actor = &caller.actor.clone();
     // Thousands of partitions take longer to settle.
-    let is_second_half_of_faults = actor.millis_elapsed() >= actor.shape().faults_until / 2;
+    let is_second_half_of_faults = actor.now_ms() >= actor.shape().faults_until / 2;
     let needs_time_to_settle = actor.shape().has_many_partitions() && is_second_half_of_faults;
     if needs_time_to_settle || actor.phase() >= Phase::Healed {
         return None;
@@ -108,7 +108,7 @@ async fn propose(caller: &Caller, command: Command) -> CallResult {
     if let Err(refusal) = receipt.answer.clone() {
         actor.claim(When::Since(receipt.at.index), refusal, move |refusal, state| {
             let is_refused_in_log = state
-                .ordered
+                .metadata_command
                 .as_ref()
                 .is_some_and(|entry| entry.command == command && entry.answer.as_ref() == Err(refusal));
             Some(is_refused_in_log || is_refused_without_entry(&command, refusal, state))
@@ -117,7 +117,12 @@ async fn propose(caller: &Caller, command: Command) -> CallResult {
     }
     actor.require(commit_index_before < receipt.at.index, &receipt);
     actor.claim(When::At(receipt.at.index), receipt.answer, move |answer, state| {
-        Some(state.ordered.as_ref().is_some_and(|entry| entry.command == command && entry.answer == *answer))
+        Some(
+            state
+                .metadata_command
+                .as_ref()
+                .is_some_and(|entry| entry.command == command && entry.answer == *answer),
+        )
     });
     Some(())
 }
@@ -171,9 +176,9 @@ async fn create_topic(
         return None;
     }
     actor.claim(window, result, move |result, state| {
-        let existing_topic = state.topics.named(&spec.name);
+        let existing_topic = state.topics.find_by_name(&spec.name);
         let is_as_requested = existing_topic.is_some_and(|(_, topic)| {
-            effective_spec(&topic.spec) == effective_spec(&spec) && topic.partitions == partition_count
+            effective_spec(&topic.spec) == effective_spec(&spec) && topic.partition_count == partition_count
         });
         Some(match result {
             Ok(id) => is_as_requested && existing_topic.is_some_and(|(existing_id, _)| existing_id == *id),
@@ -220,7 +225,7 @@ async fn configure_topic(
         caller.manager_index_min = commit_index_before;
     }
     actor.claim(When::Since(commit_index_before), result, move |result, state| {
-        let Some((current_id, topic)) = state.topics.named(&name) else {
+        let Some((current_id, topic)) = state.topics.find_by_name(&name) else {
             return Some(result.as_ref().is_err_and(is_topic_unknown));
         };
         Some(match result {
@@ -250,7 +255,7 @@ async fn change_replication_factor(actor: &Actor, manager: &PartitionManager, id
     let window = actor.linearization_window();
     let result = unless_client_error(actor, manager.set_replication_factor(&name, replicas)).await?;
     actor.claim(window, result, move |result, state| {
-        let Some((current_id, topic)) = state.topics.named(&name) else {
+        let Some((current_id, topic)) = state.topics.find_by_name(&name) else {
             return Some(result.as_ref().is_err_and(is_topic_unknown));
         };
         Some(match result {
@@ -263,7 +268,7 @@ async fn change_replication_factor(actor: &Actor, manager: &PartitionManager, id
                 replicas < topic.spec.min_in_sync
             }
             Err(PartitionError::Refused(Refusal::FeatureLevelTooLow { .. })) => {
-                state.metadata.feature_level() < FACTOR_CHANGES
+                state.metadata.feature_level() < FACTOR_CHANGE_LEVEL
             }
             // The manager has found too few nodes for the replicas.
             Err(PartitionError::Assign(_)) => {
@@ -282,7 +287,7 @@ async fn delete_topic(actor: &Actor, manager: &PartitionManager, id: TopicId) ->
     let result = unless_client_error(actor, manager.delete_topic(&name)).await?;
     actor.claim(window, result, move |result, state| {
         let is_gone = matches!(result, Ok(()) | Err(PartitionError::TopicUnknown(_)));
-        Some(is_gone && state.topics.named(&name).is_none())
+        Some(is_gone && state.topics.find_by_name(&name).is_none())
     });
     Some(())
 }
@@ -296,11 +301,11 @@ async fn add_partitions(actor: &Actor, manager: &PartitionManager, id: TopicId) 
     // which sees one state at a time, collects the sizes.
     let seen_partition_counts = Mutex::new(BTreeSet::new());
     actor.claim(window, result, move |result, state| {
-        let Some((_, topic)) = state.topics.named(&name) else {
+        let Some((_, topic)) = state.topics.find_by_name(&name) else {
             return Some(result.as_ref().is_err_and(is_topic_unknown));
         };
         let mut seen_partition_counts = lock(&seen_partition_counts);
-        seen_partition_counts.insert(topic.partitions);
+        seen_partition_counts.insert(topic.partition_count);
         Some(match result {
             Ok(()) => seen_partition_counts.iter().any(|partition_count| {
                 seen_partition_counts.contains(&(partition_count + to_usize(added_count)))
@@ -337,7 +342,7 @@ fn handle_failed_write(caller: &mut Caller, error: ClientError, name: String, un
         return;
     }
     caller.actor.claim(When::Never, error, move |_, state| {
-        let Some((_, topic)) = state.topics.named(&name) else { return Some(false) };
+        let Some((_, topic)) = state.topics.find_by_name(&name) else { return Some(false) };
         Some(topic.spec.retention.seconds == Some(unique_retention_seconds))
     });
 }
@@ -346,7 +351,7 @@ fn handle_failed_write(caller: &mut Caller, error: ClientError, name: String, un
 fn is_justified_placement_error(error: &PartitionError, replicas: u16, state: &State) -> bool {
     let mut active_nodes = state.metadata.nodes().filter(|(_, record)| record.state == NodeState::Active);
     if let PartitionError::Refused(Refusal::NodeIsNotActive(node) | Refusal::NodeUnknown(node)) = error {
-        let does_draining_block = state.metadata.feature_level() >= DRAIN_BLOCKS_REPLICAS;
+        let does_draining_block = state.metadata.feature_level() >= DRAIN_BLOCKS_REPLICAS_LEVEL;
         return match active_nodes.find(|(active_node, _)| active_node == node) {
             Some((_, record)) => record.is_draining && does_draining_block,
             // The node is indeed unknown or not active.

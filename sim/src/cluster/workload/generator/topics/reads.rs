@@ -55,13 +55,13 @@ async fn wait_for_nodes(actor: &Actor, manager: &PartitionManager, cache_window:
     Some(())
 }
 
-/// Waits briefly for a change of the metadata. The command at its index (`state.ordered`) must have made that change.
+/// Waits briefly for a change of the metadata. The command at its index (`state.metadata_command`) must have made that change.
 async fn receive_event(actor: &Actor, manager: &PartitionManager) -> CallResult {
     let mut subscription = PartitionManager::subscribe(manager);
     let event = timeout(actor.random_millis(1, 500), subscription.recv()).await.ok()?;
     let Ok(MetadataEvent::Changed(index, delta)) = event else { return None };
     actor.claim(When::At(index), delta, |delta, state| {
-        Some(state.ordered.as_ref().is_some_and(|command| command.deltas.contains(delta)))
+        Some(state.metadata_command.as_ref().is_some_and(|command| command.deltas.contains(delta)))
     });
     Some(())
 }
@@ -130,8 +130,8 @@ pub(super) async fn check_partition_lookup(
     ) = failure
     {
         actor.claim(window, failure, move |_, state| {
-            let topic = state.topics.named(&topic_name);
-            let exists = topic.is_some_and(|(_, topic)| to_usize(partition_number) < topic.partitions);
+            let topic = state.topics.find_by_name(&topic_name);
+            let exists = topic.is_some_and(|(_, topic)| to_usize(partition_number) < topic.partition_count);
             Some(!exists)
         });
     }
@@ -181,7 +181,7 @@ fn check_routes(actor: &Actor, manager: &PartitionManager, cache_window: When) -
     let partition_number = actor.pick(0..8)?;
     let route = manager.route(&topic_name, RouteBy::Partition(partition_number));
     actor.claim(cache_window, route, move |route, state| {
-        let Some((topic, _)) = state.topics.named(&topic_name) else {
+        let Some((topic, _)) = state.topics.find_by_name(&topic_name) else {
             return Some(matches!(route, Err(PartitionError::TopicUnknown(_))));
         };
         let partition = PartitionId { topic, number: partition_number };
