@@ -44,13 +44,13 @@ pub fn run(arguments: &Arguments) -> Result<Status, String> {
     if let Some(violation) = &report.violation {
         println!("VIOLATION {violation}");
     }
-    let caption = describe_run(arguments, &scenario, &report, timeline.events());
+    let caption = describe_run(arguments, &scenario, &report, timeline.event_count());
     write_html(arguments, &timeline, &caption)
 }
 
 fn write_html(arguments: &Arguments, timeline: &Picture, caption: &Caption) -> Result<Status, String> {
     super::write_text(&arguments.out, &html(timeline, caption))?;
-    let event_count = timeline.events();
+    let event_count = timeline.event_count();
     let drawn_count = event_count.min(arguments.events);
     println!("{drawn_count} of {event_count} events are drawn in {}", arguments.out.display());
     Ok(Status::Passed)

@@ -37,7 +37,7 @@ const QUEUE_EXTRA_BYTES: u64 = 32 * 1024;
 
 /// Runs a world with seeded entropy on a runtime whose clock is paused, so that time advances only while all tasks wait.
 pub(super) fn run_paused<T>(seed: Seed, world: impl Future<Output = T>) -> T {
-    entropy::begin(seed);
+    entropy::seed_rng(seed);
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime
         .expect("a runtime without threads and I/O needs nothing from the system")

@@ -111,12 +111,10 @@ fn describe(event: &Event) -> String {
             "many nodes seem to have failed at once: they are fenced one at a time".to_owned()
         }
         Event::Metadata { at, .. } => format!("the metadata changed at {at}"),
-        Event::Resigning { to, unfitness: Some(reason), .. } => {
-            format!("transfers its leadership to node {to}, because {reason}")
-        }
-        Event::Resigning { to, unfitness: None, .. } => {
-            format!("transfers its leadership to node {to}, which has a higher priority")
-        }
+        Event::Resigning { to, unfitness, .. } => match unfitness {
+            Some(reason) => format!("transfers its leadership to node {to}, because {reason}"),
+            None => format!("transfers its leadership to node {to}, which has a higher priority"),
+        },
         Event::MessageDenied { from } => format!("dropped a message of node {from}, which may not send it"),
         // The driver of the node has broken a rule of its contract.
         Event::DutyViolated { reason, .. } => reason.clone(),

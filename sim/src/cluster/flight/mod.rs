@@ -186,7 +186,7 @@ impl<'a> ReplayTrace<'a> {
         if let Input::Message { from, message } = input {
             let output = Output::Send { to: Peer::Node(self.node_id), message: message.clone() };
             let send_record = Record::Output { node: from.value(), output: &output };
-            self.trace.draw(|timeline| timeline.record(at, &send_record));
+            self.trace.draw(|timeline| timeline.add_record(at, &send_record));
         }
         self.trace.record(at, &Record::Input { node: self.node_id.value(), now: now.as_nanos(), input });
     }
@@ -206,7 +206,7 @@ impl<'a> ReplayTrace<'a> {
         if let Output::Send { to: Peer::Node(to), message } = output {
             let input = Input::Message { from: self.node_id, message: message.clone() };
             let arrival_record = Record::Input { node: to.value(), now: self.now.as_nanos(), input: &input };
-            self.trace.draw(|timeline| timeline.record(at, &arrival_record));
+            self.trace.draw(|timeline| timeline.add_record(at, &arrival_record));
         }
     }
 

@@ -21,7 +21,7 @@ impl<P: Protocol> Run<'_, P> {
         self.trace
             .record_text(self.world.now_ns, format_args!("fault {} {verb}: {}", window.id, window.fault));
         let trace_record = Record::Fault { id: window.id, fault: &window.fault, begins: is_active };
-        self.trace.draw(|picture| picture.record(self.world.now_ns, &trace_record));
+        self.trace.draw(|picture| picture.add_record(self.world.now_ns, &trace_record));
         self.network.set_active(window, is_active);
         let Some(node_number) = window.fault.target() else { return Ok(()) };
         if is_active {

@@ -68,7 +68,6 @@ impl SupportedKxGroup for SeededX25519 {
     }
 
     /// X25519 is an elliptic curve, not a finite-field Diffie-Hellman (FFDHE) group.
-
     fn ffdhe_group(&self) -> Option<FfdheGroup<'static>> {
         None
     }

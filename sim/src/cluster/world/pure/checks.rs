@@ -45,7 +45,7 @@ fn add_to_timeline(
         let Some(text) = app.describe_command(bare_command) else { continue };
         let answer_text = app.describe_answer(bare_command, answer);
         let suffix = answer_text.map(|answer_text| format!(": {answer_text}")).unwrap_or_default();
-        timeline.event(now, Lane::Node(host_number), Kind::Output, format!("executes {text}{suffix}"));
+        timeline.add_event(now, Lane::Node(host_number), Kind::Output, format!("executes {text}{suffix}"));
     }
 }
 
