@@ -94,7 +94,7 @@ impl Swim {
     /// Refutes a Suspect, Dead or Left claim about this member. `reply_to` is the member that forwarded the claim.
     pub(super) fn handle_accusation_against_self(
         &mut self,
-        epoch: Epoch,
+        accused_epoch: Epoch,
         accuser_id: Option<NodeId>,
         reply_to: Option<Target>,
     ) {
@@ -102,16 +102,16 @@ impl Swim {
             return;
         }
         let own_epoch = self.own.record.epoch;
-        if !epoch.is_plausible_accusation(Some(own_epoch), self.wall) {
+        if !accused_epoch.is_plausible_accusation(Some(own_epoch), self.wall) {
             self.stats.implausible += 1;
             return;
         }
-        if epoch < own_epoch {
+        if accused_epoch < own_epoch {
             self.answer_stale_accusation(reply_to);
             return;
         }
         self.stats.refutations += 1;
-        self.raise_epoch_above(epoch);
+        self.raise_epoch_above(accused_epoch);
         self.raise_awareness(ACCUSATION_PENALTY);
         if let Some(forwarder) = reply_to {
             self.send_own_record(forwarder);
@@ -172,13 +172,18 @@ impl Swim {
     }
 
     /// Handles an Alive claim with this member's ID, made by itself or by another process.
-    pub(super) fn handle_claim_with_own_id(&mut self, epoch: Epoch, boot: u32, address: Option<SocketAddr>) {
+    pub(super) fn handle_claim_with_own_id(
+        &mut self,
+        claimed_epoch: Epoch,
+        boot: u32,
+        address: Option<SocketAddr>,
+    ) {
         let own_epoch = self.own.record.epoch;
-        let is_echo = epoch == own_epoch && self.own.is_own_claim(boot, address);
-        if epoch < own_epoch || is_echo {
+        let is_echo = claimed_epoch == own_epoch && self.own.is_own_claim(boot, address);
+        if claimed_epoch < own_epoch || is_echo {
             return;
         }
-        if !epoch.is_plausible_accusation(Some(own_epoch), self.wall) {
+        if !claimed_epoch.is_plausible_accusation(Some(own_epoch), self.wall) {
             self.stats.implausible += 1;
             return;
         }
@@ -189,16 +194,16 @@ impl Swim {
         // host continues to count boots from the same value.
         if let Some(duplicate) = &self.own.duplicate
             && duplicate.boot == boot
-            && epoch >= duplicate.refutation_epoch
+            && claimed_epoch >= duplicate.refutation_epoch
         {
-            self.refute_duplicate(epoch, address);
+            self.refute_duplicate(claimed_epoch, address);
             return;
         }
         self.stats.refutations += 1;
-        self.raise_epoch_above(epoch);
+        self.raise_epoch_above(claimed_epoch);
         self.own.duplicate = Some(DuplicateProcess {
             boot,
-            relative_start: RelativeStart::of(epoch, own_epoch),
+            relative_start: RelativeStart::of(claimed_epoch, own_epoch),
             refutation_epoch: self.own.record.epoch,
             refutation_count: 0,
             backoff_until: self.now,
@@ -270,8 +275,8 @@ impl Swim {
         let is_any_peer_ahead =
             || self.members().skip(1).take(CLOCK_CHECK_PEERS_MAX).any(|peer| is_ahead(peer.record.epoch));
         if is_ahead(self.own.record.epoch) && !is_any_peer_ahead() {
-            let remembered = None;
-            self.publish_epoch(Epoch::at_start(wall_clock, remembered));
+            let stored_epoch = None;
+            self.publish_epoch(Epoch::at_start(wall_clock, stored_epoch));
         }
     }
 

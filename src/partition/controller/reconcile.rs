@@ -72,18 +72,18 @@ impl Controller {
         now: Instant,
         node: NodeId,
         metadata: &Metadata,
-        observe: &dyn Fn(NodeId) -> NodeObservation,
+        observe_node: &dyn Fn(NodeId) -> NodeObservation,
     ) -> bool {
         let replace_after = self.settings.replace_after;
         let fenced_for = self.watches.get(&node).and_then(|watch| watch.fenced_for(now));
         let is_fetching_state = self.watches.get(&node).is_some_and(|watch| watch.fitness.lacks_state);
         let is_replacement_enabled = !replace_after.is_zero();
-        let has_timed_out = is_replacement_enabled
+        let is_due_for_replacement = is_replacement_enabled
             && !is_fetching_state
             && fenced_for.is_some_and(|fenced_for| fenced_for >= replace_after);
         let is_draining = metadata.node(node).is_some_and(|record| record.is_draining);
         let is_superseded = fenced_for.is_some() && self.moves.superseded.contains(&node);
-        is_draining || has_timed_out || is_superseded || !observe(node).is_member
+        is_draining || is_due_for_replacement || is_superseded || !observe_node(node).is_member
     }
 
     /// Compares some partitions with their topics, and begins a search if one is due.
@@ -91,9 +91,9 @@ impl Controller {
         &mut self,
         now: Instant,
         metadata: &Metadata,
-        observe: &dyn Fn(NodeId) -> NodeObservation,
+        observe_node: &dyn Fn(NodeId) -> NodeObservation,
     ) {
-        let goal = self.goal(now, metadata, observe);
+        let goal = self.goal(now, metadata, observe_node);
         let have_evacuations_changed = goal.evacuating != self.moves.goal.evacuating;
         let has_new_plan = metadata.last_plan() != self.moves.last_plan;
         if have_evacuations_changed || has_new_plan {
@@ -129,7 +129,12 @@ impl Controller {
     }
 
     /// Derives the placement goal from the current state of the nodes.
-    fn goal(&self, now: Instant, metadata: &Metadata, observe: &dyn Fn(NodeId) -> NodeObservation) -> Goal {
+    fn goal(
+        &self,
+        now: Instant,
+        metadata: &Metadata,
+        observe_node: &dyn Fn(NodeId) -> NodeObservation,
+    ) -> Goal {
         let node_ids = || metadata.nodes().map(|(node, _)| node);
         let is_unavailable = |node: &NodeId| {
             let Some(watch) = self.watches.get(node) else { return false };
@@ -141,7 +146,7 @@ impl Controller {
         };
         Goal {
             evacuating: node_ids()
-                .filter(|node| self.should_evacuate(now, *node, metadata, observe))
+                .filter(|node| self.should_evacuate(now, *node, metadata, observe_node))
                 .collect(),
             stuck: node_ids().filter(|node| is_unavailable(node) || self.disks.is_full(*node)).collect(),
             is_evacuation_only: self.settings.replace_after.is_zero(),

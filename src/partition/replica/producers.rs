@@ -110,11 +110,11 @@ impl Producers {
         self.by_producer.get(&producer)?.back()
     }
 
-    /// Checks the sequence number of a batch of `count` records. An unknown producer may start with any number.
+    /// Checks the sequence number of a batch of `record_count` records. An unknown producer may start with any number.
     #[must_use]
-    pub fn judge(&self, stamp: Stamp, count: u32) -> Sequel {
+    pub fn judge(&self, stamp: Stamp, record_count: u32) -> Sequel {
         let Some(batches) = self.by_producer.get(&stamp.producer) else { return Sequel::Next };
-        let is_original = |batch: &&Written| batch.sequence == stamp.sequence && batch.count == count;
+        let is_original = |batch: &&Written| batch.sequence == stamp.sequence && batch.count == record_count;
         if let Some(original) = batches.iter().rev().find(is_original) {
             return Sequel::Repeats(*original);
         }
@@ -126,8 +126,8 @@ impl Producers {
     /// Checks the sequence number of a batch from a pipelining producer.
     ///
     /// Unlike in [`judge`](Producers::judge), the producer may skip the numbers of batches that have failed.
-    pub(crate) fn check_with_fencing(&self, stamp: Stamp, count: u32) -> Sequel {
-        if let duplicate @ Sequel::Repeats(_) = self.judge(stamp, count) {
+    pub(crate) fn check_with_fencing(&self, stamp: Stamp, record_count: u32) -> Sequel {
+        if let duplicate @ Sequel::Repeats(_) = self.judge(stamp, record_count) {
             return duplicate;
         }
         // All slots of the producer: the aligned block of `PRODUCER_SLOTS` IDs that contains this one.
@@ -170,12 +170,12 @@ impl Producers {
     }
 
     /// Records a batch like [`note`](Producers::note), given only its metadata.
-    pub fn add(&mut self, stamp: Stamp, first_offset: Offset, count: u32, high_watermark: Offset) {
+    pub fn add(&mut self, stamp: Stamp, first_offset: Offset, record_count: u32, high_watermark: Offset) {
         let batches = self.by_producer.entry(stamp.producer).or_default();
         if let Some(previous_batch) = batches.back() {
             self.by_last_offset.remove(&previous_batch.first);
         }
-        batches.push_back(Written { sequence: stamp.sequence, first: first_offset, count });
+        batches.push_back(Written { sequence: stamp.sequence, first: first_offset, count: record_count });
         // A batch can no longer be retried once its successor is committed.
         while let Some(successor) = batches.get(1)
             && successor.end() <= high_watermark

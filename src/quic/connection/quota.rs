@@ -176,12 +176,12 @@ impl Reservation {
         true
     }
 
-    /// Waits until at least `amount` is reserved. Cancelling the wait reserves nothing.
-    pub(in crate::quic) async fn grow_to(&mut self, amount: usize) {
-        if amount <= self.amount {
+    /// Waits until at least `target_amount` is reserved. Cancelling the wait reserves nothing.
+    pub(in crate::quic) async fn grow_to(&mut self, target_amount: usize) {
+        if target_amount <= self.amount {
             return;
         }
-        let extra_amount = amount - self.amount;
+        let extra_amount = target_amount - self.amount;
         if self.try_grow(extra_amount) {
             return;
         }
@@ -210,12 +210,12 @@ impl Reservation {
         self.amount += extra_amount;
     }
 
-    /// Changes the reservation to `amount`, or keeps up to [`SURPLUS_MAX`] more; returns `false` if it cannot grow.
-    pub(in crate::quic) fn try_resize(&mut self, amount: usize) -> bool {
-        if amount > self.amount {
-            return self.try_grow(amount - self.amount);
+    /// Changes the reservation to `target_amount`, or keeps up to [`SURPLUS_MAX`] more; returns `false` if it cannot grow.
+    pub(in crate::quic) fn try_resize(&mut self, target_amount: usize) -> bool {
+        if target_amount > self.amount {
+            return self.try_grow(target_amount - self.amount);
         }
-        let surplus = self.amount - amount;
+        let surplus = self.amount - target_amount;
         if surplus > SURPLUS_MAX {
             drop(self.split(surplus));
         }

@@ -134,23 +134,23 @@ impl SegmentLog {
             logs: Cow::Borrowed(&log_writes.changes),
         });
         self.encode_into_buffer(&record);
-        let head_end = self.buffer.len();
+        let payloads_start_in_buffer = self.buffer.len();
         log_writes.copy_payloads_to(&mut self.buffer);
         let has_snapshot = batch.snapshot.is_some() || batch.compact.is_some();
         if !batch.entries.is_empty() && !has_snapshot {
             // On a full disk, Raft entries must leave the end of the segment (the margin) for the next start.
             self.ensure_margin()?;
         }
-        let has_written_state = self.rotate_if_needed(log_writes.payloads().len())?;
+        let has_written_state_record = self.rotate_if_needed(log_writes.payloads().len())?;
         if has_seal {
             // The seal covers the serial number, which is known only now, because a state record may have taken one.
             let serial = self.current.last_serial + 1;
-            logs::write_seal(&mut self.buffer[RECORD_HEADER_BYTES..head_end], serial);
+            logs::write_seal(&mut self.buffer[RECORD_HEADER_BYTES..payloads_start_in_buffer], serial);
         }
         if let Some(last_entry) = batch.entries.last() {
             self.current.highest_index = self.current.highest_index.max(last_entry.at.index.value());
         }
-        let payloads_offset = self.current.end + to_u64(head_end);
+        let payloads_offset = self.current.end + to_u64(payloads_start_in_buffer);
         self.write_and_sync()?;
 
         self.is_last_batch_confirmed = false;
@@ -163,11 +163,11 @@ impl SegmentLog {
         }
         let may_have_obsolete_segment =
             has_emptied_segment || has_snapshot || logs::may_delete_batches(&log_writes.changes);
-        if has_written_state || may_have_obsolete_segment {
+        if has_written_state_record || may_have_obsolete_segment {
             self.release_segments()?;
         }
         // Without partition logs, a checkpoint saves no time.
-        if has_written_state && self.index.has_logs() {
+        if has_written_state_record && self.index.has_logs() {
             self.checkpointer.start_if_due(self.owner_hash, self.full_segments.make_contiguous());
         }
         self.preallocate_if_due();
@@ -179,9 +179,9 @@ impl SegmentLog {
         let mut payloads = log_writes.payloads().iter();
         for change in logs::locate(&log_writes.changes, self.current.header.number, payloads_offset) {
             self.index.apply(&change);
-            if let Some((partition, entry)) = change.batch() {
+            if let Some((partition, located_batch)) = change.batch() {
                 let payload = payloads.next().expect("each batch has a payload");
-                self.position_cache.add_batch(partition, entry, payload);
+                self.position_cache.add_batch(partition, located_batch, payload);
             }
         }
     }
@@ -314,7 +314,7 @@ impl SegmentLog {
             self.preallocator.wait();
             spare = self.spares.take(length);
         }
-        let next = CurrentSegment::create(
+        let next_segment = CurrentSegment::create(
             &*self.folder,
             header,
             length,
@@ -322,8 +322,8 @@ impl SegmentLog {
             self.current.last_serial,
             self.current.last_checksum,
         )?;
-        let previous = core::mem::replace(&mut self.current, next);
-        self.full_segments.push_back(previous.info());
+        let previous_segment = core::mem::replace(&mut self.current, next_segment);
+        self.full_segments.push_back(previous_segment.info());
         // The permission to use the margin applied only to the previous segment.
         self.is_margin_reduced = false;
         self.position_cache.add_current(header.number, BatchPositions::default());
@@ -340,7 +340,7 @@ impl Record<'_> {
     fn logs(&self) -> &[StoredChange] {
         match self {
             Record::State(_) => &[],
-            Record::Batch(change) => &change.logs,
+            Record::Batch(stored_batch) => &stored_batch.logs,
         }
     }
 }

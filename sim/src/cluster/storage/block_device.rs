@@ -118,8 +118,8 @@ impl DiskState for CachedFile {
         CachedFile::evict(self);
     }
 
-    fn lose_power(&mut self, cut: CrashMode, rng: &mut Stream) -> Loss {
-        CachedFile::lose_power(self, cut, rng)
+    fn lose_power(&mut self, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
+        CachedFile::lose_power(self, crash_mode, rng)
     }
 }
 
@@ -203,10 +203,10 @@ impl Device {
         self.folder.set_disk_faults(disk_faults);
     }
 
-    /// Simulates a crash of the kind `cut`, after a random prefix of the pending commands. Returns what was lost.
+    /// Simulates a crash of the kind `crash_mode`, after a random prefix of the pending commands. Returns what was lost.
     ///
     /// Call it before the process is dropped, so that writes from its destructors do not reach the device.
-    pub fn cut(&self, cut: CrashMode, rng: &mut Stream) -> Loss {
+    pub fn cut(&self, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
         let file_changes_before_command = core::mem::take(&mut *lock(&self.file_changes_before_command));
         // The commands of the device and the changes of the folder form one sequence, of which a prefix was carried out.
         let pending_count = file_changes_before_command.len() + self.folder.pending();
@@ -218,9 +218,9 @@ impl Device {
                 device_done_count += 1;
             }
         }
-        let mut loss = lock(&self.disk).cut_after(device_done_count, cut, rng);
+        let mut loss = lock(&self.disk).cut_after(device_done_count, crash_mode, rng);
         // The folder draws from a copy of the stream, so that its contents do not affect the later draws of the caller.
-        loss += self.folder.cut_after(done_count - device_done_count, cut, &mut rng.clone());
+        loss += self.folder.cut_after(done_count - device_done_count, crash_mode, &mut rng.clone());
         self.update_usage();
         loss
     }

@@ -100,9 +100,9 @@ impl CachedFile {
         // The kernel copies page by page, so the write stops at a page boundary of the file.
         let first_page = offset / PAGE_BYTES;
         let copied_end = (first_page + copied_page_count) * PAGE_BYTES;
-        let copied_bytes = copied_end.saturating_sub(offset).min(bytes.len());
-        if copied_bytes > 0 {
-            self.write(offset, &bytes.slice(..copied_bytes));
+        let copied_length = copied_end.saturating_sub(offset).min(bytes.len());
+        if copied_length > 0 {
+            self.write(offset, &bytes.slice(..copied_length));
         }
     }
 
@@ -160,14 +160,14 @@ impl CachedFile {
         self.stale_pages.clear();
     }
 
-    /// Simulates a power loss. The kind of crash, `cut`, decides which unsynced changes survive.
-    pub fn lose_power(&mut self, cut: CrashMode, rng: &mut Stream) -> Loss {
+    /// Simulates a power loss. The kind of crash, `crash_mode`, decides which unsynced changes survive.
+    pub fn lose_power(&mut self, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
         let mut loss = Loss::default();
         for change in core::mem::take(&mut self.dirty_changes) {
             let change_survives = rng.chance(1, 2);
             let Change::Write { offset, bytes } = &change else {
                 // A change of the length survives whole or not at all.
-                if cut != CrashMode::Lost && change_survives {
+                if crash_mode != CrashMode::Lost && change_survives {
                     apply_change(&mut self.durable, &change);
                 }
                 continue;
@@ -176,7 +176,7 @@ impl CachedFile {
                 let sector_end = (sector_start + SECTOR_BYTES).min(bytes.len());
                 let sector = bytes.slice(sector_start..sector_end);
                 loss.unsynced_sectors += 1;
-                let sector_survives = match cut {
+                let sector_survives = match crash_mode {
                     CrashMode::Killed => true,
                     CrashMode::Lost => false,
                     CrashMode::Reordered => change_survives,
@@ -201,9 +201,9 @@ impl CachedFile {
     }
 }
 
-/// Returns the indexes of the blocks (sectors or pages) of size `block_bytes` that a byte range touches.
-fn blocks_of(byte_range: Range<usize>, block_bytes: usize) -> Range<usize> {
-    (byte_range.start / block_bytes)..byte_range.end.div_ceil(block_bytes)
+/// Returns the indexes of the blocks (sectors or pages) of size `block_size` that a byte range touches.
+fn blocks_of(byte_range: Range<usize>, block_size: usize) -> Range<usize> {
+    (byte_range.start / block_size)..byte_range.end.div_ceil(block_size)
 }
 
 fn apply_change(content: &mut Content, change: &Change) {

@@ -168,12 +168,12 @@ impl Inventory {
     }
 
     /// Adds the batches of the inventory to the state that a new process has read from its checkpoint, which lists none.
-    pub(super) fn add_batches(&self, resumed: Durable) -> Durable {
-        let lacks_last_write = has_same_extents(&resumed, &self.earlier_logs);
+    pub(super) fn add_batches(&self, checkpoint_state: Durable) -> Durable {
+        let lacks_last_write = has_same_extents(&checkpoint_state, &self.earlier_logs);
         if lacks_last_write {
-            with_batches_from_logs(resumed, &self.earlier_logs)
+            with_batches_from_logs(checkpoint_state, &self.earlier_logs)
         } else {
-            with_batches_from_logs(resumed, &self.latest_logs())
+            with_batches_from_logs(checkpoint_state, &self.latest_logs())
         }
     }
 }

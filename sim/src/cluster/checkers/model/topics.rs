@@ -281,12 +281,12 @@ fn is_valid_placement_refusal(
     let is_listed = |node: &NodeId| assignments.iter().any(|nodes| nodes.contains(node));
     match refusal {
         Refusal::NoPartitions => assignments.is_empty(),
-        Refusal::Assignment { number: position, replicas: replication_factor } => {
+        Refusal::Assignment { number: assignment_index, replicas: replication_factor } => {
             let is_invalid_assignment = |nodes: &Vec<NodeId>| {
                 nodes.len() != usize::from(spec.replicas) || BTreeSet::from_iter(nodes).len() != nodes.len()
             };
             *replication_factor == spec.replicas
-                && assignments.get(to_usize(*position)).is_some_and(is_invalid_assignment)
+                && assignments.get(to_usize(*assignment_index)).is_some_and(is_invalid_assignment)
         }
         Refusal::NodeUnknown(node) => is_listed(node) && metadata.node(*node).is_none(),
         Refusal::NodeIsNotActive(node) => {

@@ -47,9 +47,9 @@ impl Checkers {
         coverage: &mut Coverage,
     ) -> Result<(), Undecided> {
         let shape = &scenario.shape;
-        let completed_count = history.counts().done;
-        self.count_checks(Rule::Acknowledged, completed_count);
-        self.count_checks(Rule::Oracle, completed_count);
+        let acknowledged_count = history.counts().done;
+        self.count_checks(Rule::Acknowledged, acknowledged_count);
+        self.count_checks(Rule::Oracle, acknowledged_count);
         self.record_verdict(acknowledged::check(history, &self.applied_commands));
         self.record_verdict(oracle::check(app, history, &self.applied_commands));
         self.check_liveness(shape, history);
@@ -78,7 +78,7 @@ impl Checkers {
                 })?
             }
         };
-        self.count_checks(Rule::Linearizability, completed_count);
+        self.count_checks(Rule::Linearizability, acknowledged_count);
         self.record_verdict(verdict);
         Ok(())
     }
@@ -104,8 +104,8 @@ impl Checkers {
         if let Some(coordination) = &self.coordination {
             match coordination.observation_counts_by_rule() {
                 Some(counts) => {
-                    for (rule, cases) in counts {
-                        self.count_checks(rule, cases);
+                    for (rule, check_count) in counts {
+                        self.count_checks(rule, check_count);
                     }
                 }
                 // The checker has missed a committed entry, so the observations go unchecked.

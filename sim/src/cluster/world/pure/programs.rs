@@ -64,10 +64,10 @@ impl<A: Application> World<A> {
     pub(super) fn on_program_outcome(&mut self, attempt: Attempt, outcome: Outcome) {
         let Some(programs) = &mut self.programs else { return };
         programs.arrived_outcomes.push(ArrivedOutcome { request_number: attempt.request_number, outcome });
-        let next_millis = self.now / MILLISECOND + 1;
-        if next_millis < programs.next_poll_millis {
-            programs.next_poll_millis = next_millis;
-            self.queue.push(next_millis * MILLISECOND, Event::RunPrograms);
+        let earliest_poll_millis = self.now / MILLISECOND + 1;
+        if earliest_poll_millis < programs.next_poll_millis {
+            programs.next_poll_millis = earliest_poll_millis;
+            self.queue.push(earliest_poll_millis * MILLISECOND, Event::RunPrograms);
         }
     }
 

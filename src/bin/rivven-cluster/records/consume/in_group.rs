@@ -108,7 +108,7 @@ enum Event {
 
 impl Member<'_> {
     async fn print_all(&mut self) -> Result<(), Failure> {
-        let follows = self.options.follow;
+        let has_follow_flag = self.options.follow;
         let mut last_printed_at = Instant::now();
         loop {
             let flow = match self.next_event(last_printed_at).await? {
@@ -130,7 +130,7 @@ impl Member<'_> {
                     }
                     ControlFlow::Continue(())
                 }
-                Event::ReadFailed(failure) if follows && failure.is_temporary() => {
+                Event::ReadFailed(failure) if has_follow_flag && failure.is_temporary() => {
                     eprintln!("cannot read, retrying: {failure}");
                     ControlFlow::Continue(())
                 }
@@ -153,8 +153,8 @@ impl Member<'_> {
 
     /// Waits for records, or without `--follow` for the end of the member's partitions.
     async fn next_event(&mut self, last_printed_at: Instant) -> Result<Event, Failure> {
-        let follows = self.options.follow;
-        let timeout = if follows { None } else { self.options.connection.timeout };
+        let has_follow_flag = self.options.follow;
+        let timeout = if has_follow_flag { None } else { self.options.connection.timeout };
         // Without a timeout, the branch that waits for this deadline is disabled.
         let deadline = Instant::now() + timeout.unwrap_or_default();
         // The notice is considered once in each call, until it has been printed.
@@ -162,7 +162,7 @@ impl Member<'_> {
         loop {
             let consumer = &mut self.consumer;
             let read = async {
-                if follows {
+                if has_follow_flag {
                     return match consumer.next().await {
                         Ok(batch) => Event::Records(batch),
                         Err(failure) => Event::ReadFailed(failure),
