@@ -1,5 +1,8 @@
 //! The member's own record: refuting false claims about it, and detecting other processes with its ID.
 //!
+//! An [*epoch*](Epoch) is SWIM's incarnation number, prefixed with the start time of the process (its *generation*). A *boot*
+//! number differs on every start, and so distinguishes two processes with the same ID.
+//!
 //! Only this member increments its own epoch. An *accusation* is a Suspect, Dead or Left claim by another member. If one
 //! has this member's current epoch or a higher one, this member announces that it is alive with an even higher epoch
 //! (SWIM §4.2). It gossips this refutation, and also sends it directly to the accuser and to the member that forwarded
@@ -61,6 +64,7 @@ impl RelativeStart {
 
 impl LocalMember {
     pub(super) fn new(config: &Config, epoch: Epoch) -> LocalMember {
+        // Metadata versions start at 1. A member without metadata has the hash 0.
         let has_metadata = !config.metadata.is_empty();
         let record = Record {
             id: config.id,
@@ -125,7 +129,7 @@ impl Swim {
         }
     }
 
-    /// Sends the current record in answer to an accusation with an older epoch, at most once per period.
+    /// Sends the current record in answer to an accusation with an older epoch, at most once per protocol period.
     fn answer_stale_accusation(&mut self, reply_to: Option<Target>) {
         self.stats.stale_accusations += 1;
         let is_due =
@@ -136,6 +140,7 @@ impl Swim {
         }
     }
 
+    /// Sends a gossip message whose first item is this member's record.
     pub(super) fn send_own_record(&mut self, to: Target) {
         self.send(to, Kind::Gossip, Body::Empty, NO_SEQUENCE, FirstItem::OwnRecord);
     }
@@ -183,6 +188,7 @@ impl Swim {
         if claimed_epoch < own_epoch || is_echo {
             return;
         }
+        // This member must exceed the claimed epoch, so the same limit applies as for an accusation.
         if !claimed_epoch.is_plausible_accusation(Some(own_epoch), self.wall) {
             self.stats.implausible += 1;
             return;

@@ -116,6 +116,7 @@ async fn show(
         extra_node_arguments.iter().map(|text| parse_extra_node(text)).collect::<Result<_, _>>()?;
     let (client, manager) = connection.for_administration().open_partition_manager().await?;
     let progress = manager.progress().map(|(plan, schedule)| to_progress(plan, schedule));
+    // This only computes a plan, and does not start it.
     let new_plan = manager.plan(extra_nodes)?;
     let moves = match manager.moves().await {
         Ok(moves) => Some(moves),
@@ -225,6 +226,7 @@ fn print_moves(move_list: &MoveList, metadata: &Metadata) {
 }
 
 fn partition_name(partition: PartitionId, metadata: &Metadata) -> String {
+    // The topic may be missing from the local copy of the metadata.
     let topic = metadata.topic(partition.topic).map_or("?", |topic| &topic.spec.name);
     format!("{topic}/{}", partition.number)
 }

@@ -3,6 +3,9 @@
 //! A *repair* is a change of a partition's replicas. Repairs are kept in memory only, so they neither wait for an operator's plan
 //! nor keep one from starting. Each search replaces them, and a new controller finds them again. Only the evacuation of a node is
 //! submitted as a plan, if no plan is in progress, so that an operator can follow and cancel it.
+//!
+//! A *review* is the controller's periodic pass over the nodes and partitions. A node's *watch* is what the controller has observed
+//! of it.
 
 use std::collections::BTreeSet;
 
@@ -53,19 +56,20 @@ impl Controller {
 
     /// Adopts the result of the driver's search, unless its input has changed in the meantime.
     pub(crate) fn handle_repairs(&mut self, repairs: Repairs) {
-        let is_current = self.moves.search == SearchState::Running;
+        // A change of the input would have made the search `Outdated`.
+        let is_input_unchanged = self.moves.search == SearchState::Running;
         self.moves.search = SearchState::Idle;
-        if is_current {
+        if is_input_unchanged {
             self.adopt_repairs(repairs);
         }
     }
 
-    /// Sets the members that other nodes have replaced. They are evacuated as soon as they are fenced.
+    /// Sets the *superseded* members: those whose place another node has taken. They are evacuated as soon as they are fenced.
     pub(crate) fn set_superseded(&mut self, nodes: BTreeSet<NodeId>) {
         self.moves.superseded = nodes;
     }
 
-    /// Returns whether to evacuate a node: it is draining, has been fenced for too long, was replaced by another node,
+    /// Returns whether to evacuate a node: it is draining, has been fenced for too long, is superseded,
     /// or is not a member of the Raft group.
     pub(super) fn should_evacuate(
         &self,
@@ -138,8 +142,9 @@ impl Controller {
         let node_ids = || metadata.nodes().map(|(node, _)| node);
         let is_unavailable = |node: &NodeId| {
             let Some(watch) = self.watches.get(node) else { return false };
+            let stuck_after = self.settings.plan_patience;
             let is_fenced_too_long =
-                watch.fenced_for(now).is_some_and(|fenced_for| fenced_for >= self.settings.plan_patience);
+                watch.fenced_for(now).is_some_and(|fenced_for| fenced_for >= stuck_after);
             // A node that is fetching its state is running, and will be unfenced afterwards.
             let is_fetching_state = watch.fitness.lacks_state;
             is_fenced_too_long && !is_fetching_state
@@ -148,7 +153,9 @@ impl Controller {
             evacuating: node_ids()
                 .filter(|node| self.should_evacuate(now, *node, metadata, observe_node))
                 .collect(),
+            // The replicas on these nodes will not catch up soon.
             stuck: node_ids().filter(|node| is_unavailable(node) || self.disks.is_full(*node)).collect(),
+            // A `replace_after` of zero disables all other automatic moves.
             is_evacuation_only: self.settings.replace_after.is_zero(),
         }
     }
@@ -179,11 +186,11 @@ impl Controller {
 
     /// Replaces the repairs with the result of a search. An evacuation becomes the draft of a plan instead.
     fn adopt_repairs(&mut self, repairs: Repairs) {
-        let Repairs { changes, is_plan } = repairs;
+        let Repairs { changes, is_plan: is_evacuation_plan } = repairs;
         self.moves.repairs.clear();
         // A node may have crashed since its last report, so it must respond again before a repair relies on it.
         self.disks.reset_liveness();
-        if is_plan {
+        if is_evacuation_plan {
             self.moves.draft = Some(PlanDraft { changes, has_begun: false });
         } else {
             self.moves.repairs.extend(changes.into_iter().map(|change| (change.partition, change)));

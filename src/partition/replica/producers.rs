@@ -74,7 +74,7 @@ pub struct Written {
 }
 
 impl Written {
-    /// Returns the offset after its last record.
+    /// Returns the offset after the batch's last record.
     #[must_use]
     pub fn end(&self) -> Offset {
         self.first.plus(self.count.into())
@@ -135,8 +135,9 @@ impl Producers {
         let first_slot = producer_id - producer_id % PRODUCER_SLOTS;
         let last_slot = first_slot + (PRODUCER_SLOTS - 1);
         let slots = self.by_producer.range(ProducerId::new(first_slot)..=ProducerId::new(last_slot));
-        let next_sequence = slots.filter_map(|(_, batches)| batches.back()).map(Written::next_sequence).max();
-        match next_sequence {
+        let last_batches = slots.filter_map(|(_, batches)| batches.back());
+        match last_batches.map(Written::next_sequence).max() {
+            // The batch is fenced. `Gap` stands for any batch that is out of sequence.
             Some(expected) if stamp.sequence < expected => Sequel::Gap { expected },
             Some(_) | None => Sequel::Next,
         }
@@ -190,7 +191,7 @@ impl Producers {
         }
     }
 
-    /// Forgets the old batches of a producer. It keeps the last few, and any that a truncation could make the last one.
+    /// Keeps only the last few batches of a producer, and any batch that a truncation could make its last.
     pub(crate) fn keep_recent(&mut self, producer: ProducerId, high_watermark: Offset) {
         if let Some(batches) = self.by_producer.get_mut(&producer) {
             forget_old_batches(batches, high_watermark);

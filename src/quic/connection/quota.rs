@@ -16,7 +16,7 @@ use crate::base::primitives::{lock, saturating_u32};
 use crate::base::sorted_map::SortedMap;
 use crate::node::Caller;
 
-/// Maximum surplus, in the unit of the quota, that a reservation keeps when it shrinks. This saves taking the quota's lock.
+/// Maximum surplus, in the unit of the quota, that a reservation keeps when it shrinks, to avoid taking the quota's lock.
 const SURPLUS_MAX: usize = 1024;
 /// Selects the /64 network of an IPv6 address.
 const IPV6_NETWORK_MASK: u128 = u128::MAX << 64;
@@ -217,6 +217,7 @@ impl Reservation {
         }
         let surplus = self.amount - target_amount;
         if surplus > SURPLUS_MAX {
+            // Dropping a reservation releases it.
             drop(self.split(surplus));
         }
         true

@@ -13,6 +13,8 @@
 //! An old segment is thus needed only for its entries and partition records. Once those are obsolete, its file is
 //! recycled under a new number. The [trailer] of a full segment locates its partition records.
 //!
+//! A *batch* is the node's [`WriteBatch`]. It may contain *partition batches*, whose *payloads* hold the partition records.
+//!
 //! ```text
 //!   log-…1   │ state │ batch │ batch │ batch ░│ trailer │     ░ zeros, or old bytes of a file that is used again
 //!   log-…2   │ state │ batch │ batch ░░░░░░░░░░░░░░░░░░░│
@@ -106,7 +108,7 @@ pub use self::sweep::Survey;
 
 /// Maximum length of a record that is written and synced in one call, in bytes.
 const SHORT_RECORD_BYTES: usize = 4096;
-/// The largest record for which a segment ends early to keep the space for its trailer is the segment's length divided by this.
+/// A segment ends early to keep the space for its trailer only if the next record is at most its length divided by this.
 const EARLY_ROTATION_DIVISOR: u64 = 4;
 
 impl SegmentLog {
@@ -120,7 +122,7 @@ impl SegmentLog {
         if batch.logs.iter().any(log::Change::adds_records) {
             self.ensure_space_for_records(batch)?;
         }
-        // Each write also carries some live batches out of an old segment, if one is being emptied.
+        // Each write also carries some live partition batches out of an old segment, if one is being emptied.
         let has_emptied_segment = self.move_next_batches(&mut log_writes)?;
         // The seal is a checksum of the record without its payloads.
         let has_seal = log_writes.reserve_seal();
@@ -128,6 +130,7 @@ impl SegmentLog {
             boot: batch.boot,
             standing: batch.standing.clone(),
             hard_state: batch.hard_state,
+            // `snapshot` replaces the Raft log, and `compact` is a snapshot that compacts it.
             snapshot: batch.snapshot.as_ref().map(SnapshotMetadata::from_snapshot),
             compact: batch.compact.as_ref().map(SnapshotMetadata::from_snapshot),
             entries: Cow::Borrowed(&batch.entries),
@@ -272,12 +275,12 @@ impl SegmentLog {
         let record_end = end + record_length;
         let fits_only_without_trailer =
             record_end <= segment_length && record_end + trailer_length > segment_length;
-        let has_records = records_start < end;
+        let has_batch_records = records_start < end;
         let is_small_record = record_length <= segment_length / EARLY_ROTATION_DIVISOR;
-        has_records && is_small_record && fits_only_without_trailer
+        has_batch_records && is_small_record && fits_only_without_trailer
     }
 
-    /// Writes the trailer of the current segment, unless it has no batches, is damaged, or has no space.
+    /// Writes the trailer of the current segment, unless it has no partition batches, is damaged, or has no space.
     fn write_trailer(&mut self) -> io::Result<()> {
         let segment = self.current.info();
         let Some(positions) = self.position_cache.get(segment.number) else { return Ok(()) };
@@ -354,8 +357,8 @@ impl State {
     fn apply(&mut self, batch: &StoredWriteBatch<'_>) {
         self.boot = batch.boot.unwrap_or(self.boot);
         self.hard_state = batch.hard_state.unwrap_or(self.hard_state);
-        if let Some(standing) = &batch.standing {
-            self.standing = standing.clone();
+        if let Some(formation_state) = &batch.standing {
+            self.standing = formation_state.clone();
         }
         if let Some(installed_snapshot) = &batch.snapshot {
             self.snapshot = Some(installed_snapshot.clone());
@@ -425,7 +428,7 @@ impl Storage for SegmentLog {
         let result = match task {
             Upkeep::Scrub => self.scrub_next().map(UpkeepResult::Scrubbed),
             Upkeep::Repair { partition, batches } => self.repair(*partition, batches),
-            Upkeep::Measure { logs } => self.measure(logs).map(UpkeepResult::Measured),
+            Upkeep::Measure { logs: partitions } => self.measure(partitions).map(UpkeepResult::Measured),
         };
         result.map_err(|error| self.storage_error(&error))
     }

@@ -26,7 +26,7 @@ use crate::cluster::storage::page_cache::{CachedFile, PAGE_BYTES, SECTOR_BYTES};
 pub use crate::kit::faults::CrashMode;
 use crate::kit::runtime::choice::below;
 
-/// A command to the device.
+/// A command to the device. It is *pending*, and a crash may discard it, until [`Device::settle`] completes it.
 #[derive(Clone, Debug)]
 pub enum Command {
     /// Writes bytes.
@@ -203,7 +203,7 @@ impl Device {
         self.folder.set_disk_faults(disk_faults);
     }
 
-    /// Simulates a crash of the kind `crash_mode`, after a random prefix of the pending commands. Returns what was lost.
+    /// Simulates a crash (a process kill or a power cut) after a random prefix of the pending commands. Returns what was lost.
     ///
     /// Call it before the process is dropped, so that writes from its destructors do not reach the device.
     pub fn cut(&self, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
@@ -225,7 +225,7 @@ impl Device {
         loss
     }
 
-    /// Creates the store of `owner` if the device is empty. `place` names the store in error messages.
+    /// Creates the Raft store of `owner`, a node of a cluster, if the device is empty. `place` names the store in error messages.
     ///
     /// The store is created on another device and then installed atomically, as the production store does with its file.
     ///
@@ -257,12 +257,13 @@ impl Device {
         self.update_usage();
     }
 
+    /// Replaces the files of the folder, durably.
     pub(crate) fn replace_files(&self, image: Image) {
         self.folder.replace(image);
         self.folder.make_folder_durable();
     }
 
-    /// Flips a few stored bits permanently. Returns how many.
+    /// Simulates bit rot: flips a few stored bits permanently. Returns how many.
     pub fn rot(&self, rng: &mut Stream) -> u64 {
         let image = self.image();
         if image.is_empty() {
@@ -273,6 +274,7 @@ impl Device {
         let flip_count = rng.between(1, 9);
         for _ in 0..flip_count {
             let any_offset = below(rng, image.len());
+            // `below` needs a positive bound. If all bytes are zero, `get` returns `None`.
             let nonzero_offset = nonzero_offsets.get(below(rng, nonzero_offsets.len().max(1))).copied();
             let offset = match nonzero_offset {
                 Some(offset) if rng.chance(3, 4) => offset,

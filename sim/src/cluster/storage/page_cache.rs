@@ -85,12 +85,12 @@ impl CachedFile {
                 dirty_range.end = dirty_range.end.max(page_start + PAGE_BYTES).min(self.visible.len());
             }
         }
-        let dirty_bytes = if dirty_range == written_range {
+        let dirty_data = if dirty_range == written_range {
             bytes.clone()
         } else {
             self.visible.copy_range(dirty_range.clone())
         };
-        self.dirty_changes.push(Change::Write { offset: dirty_range.start, bytes: dirty_bytes });
+        self.dirty_changes.push(Change::Write { offset: dirty_range.start, bytes: dirty_data });
     }
 
     /// Writes only a random number of the first pages, because the process is killed during the write.
@@ -160,10 +160,11 @@ impl CachedFile {
         self.stale_pages.clear();
     }
 
-    /// Simulates a power loss. The kind of crash, `crash_mode`, decides which unsynced changes survive.
+    /// Simulates a power loss. `crash_mode` decides which unsynced changes survive.
     pub fn lose_power(&mut self, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
         let mut loss = Loss::default();
         for change in core::mem::take(&mut self.dirty_changes) {
+            // Drawn for every change, although not every crash mode uses it.
             let change_survives = rng.chance(1, 2);
             let Change::Write { offset, bytes } = &change else {
                 // A change of the length survives whole or not at all.
@@ -177,6 +178,7 @@ impl CachedFile {
                 let sector = bytes.slice(sector_start..sector_end);
                 loss.unsynced_sectors += 1;
                 let sector_survives = match crash_mode {
+                    // The death of a process alone loses no writes.
                     CrashMode::Killed => true,
                     CrashMode::Lost => false,
                     CrashMode::Reordered => change_survives,

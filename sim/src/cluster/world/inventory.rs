@@ -42,7 +42,7 @@ pub(super) struct Inventory {
     pub(super) original_batches: SortedMap<BatchId, Batch>,
     /// Whether anything has decayed since the store was last found to be sound.
     has_decayed: bool,
-    /// Places outside of payloads that were damaged.
+    /// Locations of the damage that has hit headers, which here means any bytes outside of payloads.
     pub(super) damaged_headers: Vec<SegmentOffset>,
     /// The current snapshot, and the damage to snapshot files.
     pub(super) snapshots: SnapshotDamage,
@@ -57,7 +57,7 @@ impl Inventory {
         Inventory { is_from_image, ..Inventory::default() }
     }
 
-    /// Checks the durable state that a new process has read, and resets the inventory to it.
+    /// Checks the producer state in the durable state that a new process has read, and resets the inventory to its logs.
     pub(super) fn on_opened(&mut self, durable: &Durable) {
         let has_decayed_batch = |partition| self.decayed_batches.iter().any(|id| id.partition == partition);
         let may_lack_producers = |partition| {
@@ -72,6 +72,7 @@ impl Inventory {
         // `map` copies the logs. Their batches have `()` in place of records.
         self.earlier_logs = durable.logs.map(|()| ());
         self.last_write_changes = Vec::new();
+        // Without a snapshot, the position is index 0.
         self.snapshots.current_position =
             durable.snapshot.as_ref().map(|snapshot| snapshot.at).unwrap_or_default();
     }
@@ -181,5 +182,6 @@ impl Inventory {
 /// Checks whether a process has started on an empty store because its damaged store was quarantined.
 pub(super) fn starts_after_quarantine(durable: &Durable) -> bool {
     let is_first_boot = durable.boot == BootId::default();
-    is_first_boot && durable.standing == FormationState::Damaged
+    let formation_state = &durable.standing;
+    is_first_boot && *formation_state == FormationState::Damaged
 }

@@ -44,7 +44,7 @@ const KEYS: [(&str, Option<Owner>); 13] = [
     ("rivven/", None),
     ("rivven/group/a/x", Some(Owner::Group("a"))),
     ("rivven/group/", Some(Owner::Group(""))),
-    // A position is the committed offset of a group.
+    // A position key holds the committed offset of a group.
     ("rivven/position/ab/x", Some(Owner::Group("ab"))),
     // The number in the key of a lock is the length of its name. It is wrong in the second key.
     ("rivven/lock/1/a/", Some(Owner::Lock("a"))),
@@ -55,6 +55,7 @@ const KEYS: [(&str, Option<Owner>); 13] = [
     ("z", None),
 ];
 
+/// Draws up to three grants, and compares the authorizer with the model for one key and one range.
 pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let grants: Vec<Grant> = (0..rng.below(4)).map(|_| random_grant(rng)).collect();
     check_encodings(&grants);
@@ -134,7 +135,8 @@ fn draw_and_check_range(rng: &mut Stream) -> (&'static str, Range) {
             "{key} in {range:?}"
         );
     }
-    (lower_bound.max(resume_key), range)
+    let resumed_lower_bound = lower_bound.max(resume_key);
+    (resumed_lower_bound, range)
 }
 
 /// Returns whether the store's authorizer lets a client read or delete a range. Also checks the error of a denial.

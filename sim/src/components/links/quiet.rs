@@ -1,4 +1,6 @@
-//! A quiet topic on node 1, whose records must not wait for the backlog of the transfer.
+//! A quiet topic ([`NEIGHBOR_TOPIC`]) on node 1, whose records must not wait for the backlog of the bulk transfer of [`TOPIC`].
+//!
+//! Nodes 1 and 2 are on the *near* side of the slow link, and the client of the transfer is on the *far* side.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -20,6 +22,10 @@ const SMALL_RECORDS_PARTITION: u32 = 0;
 const LARGE_RECORD_PARTITION: u32 = 1;
 /// Size of the value of an empty record.
 const EMPTY_RECORD_BYTES: u64 = 0;
+const SMALL_RECORD_BYTES: u64 = 100;
+const SMALL_RECORD_INTERVAL: Duration = Duration::from_millis(300);
+/// The part of a call's time limit that does not depend on the link.
+const BASE_TIME_LIMIT: Duration = Duration::from_millis(350);
 
 /// Starts the producers and consumers of the topic. `far_manager` also carries the transfer.
 pub(super) async fn start(cluster: &Cluster, far_manager: Arc<PartitionManager>, case: Case) -> JoinSet<()> {
@@ -53,7 +59,7 @@ impl QuietTopic {
         self.wire.sent_bytes_of(self.case.direction(), address(SECOND_NODE, any_port).ip())
     }
 
-    /// Runs a call for one record, and checks that it does not queue behind the backlog. `action` is for the message.
+    /// Runs a call for one record, and checks that it does not queue behind the backlog. `action` names the call in a failure.
     async fn assert_latency(&self, action: &str, record_bytes: u64, call: impl Future<Output = ()>) {
         let started_at = Instant::now();
         let competing_bytes_before = self.second_node_traffic_bytes();
@@ -66,7 +72,7 @@ impl QuietTopic {
         let queued_bytes = backlog_bytes + 2 * record_bytes;
         // The limit has a margin of 10%, and node 2 shares the link.
         let transmission_time = self.case.transmission_time(queued_bytes * 11 / 10 + competing_bytes);
-        let time_limit = Duration::from_millis(350) + self.case.round_trip * 3 + transmission_time;
+        let time_limit = BASE_TIME_LIMIT + self.case.round_trip * 3 + transmission_time;
         assert!(
             elapsed <= time_limit,
             "a record of {record_bytes} bytes is {action} in {elapsed:?}, not in {time_limit:?}, beside {competing_bytes} bytes of node 2"
@@ -78,7 +84,7 @@ impl QuietTopic {
             Producer::new(Arc::clone(&partition_manager), NEIGHBOR_TOPIC, ProducerSettings::default());
         let mut consumer = open_consumer(partition_manager, SMALL_RECORDS_PARTITION);
         loop {
-            sleep(Duration::from_millis(300)).await;
+            sleep(SMALL_RECORD_INTERVAL).await;
             let write_record = write(&producer, SMALL_RECORDS_PARTITION, EMPTY_RECORD_BYTES);
             self.assert_latency("written", EMPTY_RECORD_BYTES, write_record).await;
             self.assert_latency("read", EMPTY_RECORD_BYTES, read(&mut consumer)).await;
@@ -95,7 +101,7 @@ impl QuietTopic {
         let mut consumer = open_consumer(consumer_manager, LARGE_RECORD_PARTITION);
         // Let the consumer wait at the end of the empty partition until the transfer is under way.
         timeout(self.first_round_time(), read(&mut consumer)).await.expect_err("the partition is empty");
-        for record_bytes in [100, BATCH_BYTES] {
+        for record_bytes in [SMALL_RECORD_BYTES, BATCH_BYTES] {
             let write_and_read = async {
                 tokio::join!(write(&producer, LARGE_RECORD_PARTITION, record_bytes), read(&mut consumer));
             };

@@ -38,6 +38,7 @@ pub(super) struct World {
     /// How often each rare situation has occurred.
     pub(super) marks: MarkCounts,
     now: Instant,
+    /// Stands in for the Raft log, and holds the metadata that results from its commands.
     log: Log,
     settings: Settings,
     controller: Controller,
@@ -126,7 +127,8 @@ impl World {
         panic!("node {unfit_node} is unfit, and still leads a partition with another in-sync replica");
     }
 
-    /// Returns the version of a node's record, which commands about the node must name. It is 0 for an unregistered node.
+    /// Returns the version of a node's record, which commands about the node must name in `seen`. It is the log index of the
+    /// record's last change, or 0 for an unregistered node.
     fn record_version(&self, node: NodeId) -> LogIndex {
         self.log.metadata.node(node).map(|node_record| node_record.changed).unwrap_or_default()
     }
@@ -147,6 +149,7 @@ impl World {
                 self.marks.add(if is_accepted { Mark::SnapshotAccepted } else { Mark::SnapshotRejected }, 1);
             }
             36..=41 => self.create_topic(),
+            // Nothing happens in this tick.
             _ => {}
         }
     }
@@ -171,7 +174,8 @@ impl World {
     /// Starts a new process on the node's registered disk, or on its first disk if the node is not registered.
     fn restart_process(&mut self, node: NodeId) {
         let node_record = self.log.metadata.node(node);
-        let token = node_record.map_or(Token::new(1), |node_record| node_record.token);
+        let first_disk_token = Token::new(1);
+        let token = node_record.map_or(first_disk_token, |node_record| node_record.token);
         let previous_boot = node_record.map(|node_record| node_record.boot).unwrap_or_default();
         // A skipped boot ID stands for a process that ended before it was registered.
         let boot = BootId::new(previous_boot.value() + self.rng.between(1, 3));
@@ -248,6 +252,7 @@ impl World {
         let metadata = &self.log.metadata;
         // Every node is a Raft member, and only its heartbeats reveal its health.
         let observe_node = |_| NodeObservation { is_member: true, token: None, hint: None };
+        // A review is the controller's periodic pass over the nodes and partitions.
         for command in self.controller.review(self.now, metadata, &observe_node).commands {
             assert!(self.is_justified(&command), "the controller proposed {command:?}");
             self.commands_in_flight.push(command);
@@ -332,6 +337,7 @@ impl World {
             epoch: partition_epoch,
             in_sync,
             is_recovered: true,
+            // The partition epoch need not grow if nothing changes.
             voids_earlier: false,
         }))
     }
@@ -339,10 +345,12 @@ impl World {
     /// Applies, delays, duplicates or loses each command in flight.
     fn deliver_unreliably(&mut self) {
         for command in core::mem::take(&mut self.commands_in_flight) {
-            if self.rng.chance(2, 3) {
+            let is_applied = self.rng.chance(2, 3);
+            if is_applied {
                 self.apply(&command);
             }
-            if self.rng.chance(1, 3) {
+            let stays_in_flight = self.rng.chance(1, 3);
+            if stays_in_flight {
                 self.commands_in_flight.push(command);
             }
         }
@@ -359,6 +367,7 @@ impl World {
         if self.verbose {
             println!("{:?} {command:?}: {result:?}", self.now);
         }
+        // The controller learns the result of every applied command.
         self.controller.note(self.now, command, &result, &deltas, &self.log.metadata);
         self.marks.add(if result.is_ok() { Mark::Accepted } else { Mark::Rejected }, 1);
         let may_have_lost_records = deltas.iter().any(|delta| matches!(delta, Delta::MayHaveLost(_)));

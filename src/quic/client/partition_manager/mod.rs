@@ -238,7 +238,7 @@ pub struct PartitionManager {
     client: Client,
     settings: PartitionSettings,
     follower_task: JoinHandle<()>,
-    /// Has the local copy of the metadata. A clone of it runs in `follower_task`.
+    /// Holds the local copy of the metadata. A clone, which shares that copy, runs in `follower_task` and updates it.
     follower: MetadataFollower,
     /// Time at which the last successful refresh began; `None` before the first. A refresh in progress holds the lock.
     last_refresh_began_at: tokio::sync::Mutex<Option<Instant>>,
@@ -272,10 +272,10 @@ impl PartitionManager {
             ring_size: Arc::default(),
         };
         follower.fetch_ring_size().await?;
-        let has_custom_ring_size = settings.virtual_nodes != VIRTUAL_NODES;
+        let has_custom_virtual_nodes = settings.virtual_nodes != VIRTUAL_NODES;
         if let Some(cluster_virtual_nodes) = follower.cluster_virtual_nodes()
             && settings.virtual_nodes != cluster_virtual_nodes
-            && has_custom_ring_size
+            && has_custom_virtual_nodes
         {
             tracing::warn!(
                 "`virtual_nodes` is {}, but the ring of this cluster has {cluster_virtual_nodes}",
@@ -452,7 +452,7 @@ impl PartitionManager {
         let changes: Vec<Change> = self.plan(hypothetical_nodes)?.changes;
         // A plan is submitted in parts. The answer to the first part assigns the ID that the others name.
         let mut plan_id = None;
-        // The simulator can override the number of changes in a part.
+        // A part has `PLAN_PART` changes, unless the simulator has lowered that limit.
         let part_length_max = Knob::PlanPart.or(PLAN_PART);
         for (part_index, part_changes) in changes.chunks(part_length_max).enumerate() {
             let first_index = part_index * part_length_max;
@@ -677,12 +677,14 @@ impl PartitionManager {
         &self.exchanges
     }
 
-    /// Returns whether the cluster has the feature level of exchanges.
+    /// Returns whether the cluster has the feature level for exchanges, which are requests for many partitions at once.
     pub(super) fn supports_exchanges(&self) -> bool {
         self.with_metadata(Metadata::feature_level) >= EXCHANGES
     }
 
-    /// Returns whether the cluster has the feature level at which a producer's batch fences its earlier ones. Probes need the same level.
+    /// Returns whether the cluster has the feature level at which a producer's batch fences its earlier ones.
+    ///
+    /// From the same level on, a producer can ask a leader whether it would accept a batch.
     pub(super) fn supports_batch_fencing(&self) -> bool {
         self.with_metadata(Metadata::feature_level) >= FENCING
     }
@@ -738,6 +740,7 @@ impl PartitionManager {
     }
 
     /// Begins a compound operation, and refreshes the local copy. Returns the client that sends the operation's requests.
+    /// A graceful shutdown waits until that client is dropped.
     ///
     /// The refresh comes first because a later refusal would be ambiguous: either the copy was stale, or the command was sent twice.
     async fn begin_change_and_refresh(&self) -> Result<Client, ClientError> {

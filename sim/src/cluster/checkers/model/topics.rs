@@ -171,6 +171,7 @@ impl Topics {
                 }
                 min_in_sync.is_some_and(|minimum| is_valid_min_in_sync_refusal(refusal, minimum, &topic.spec))
             }
+            // The model has no opinion on other commands.
             _ => true,
         }
     }
@@ -238,7 +239,7 @@ fn is_valid_name(name: &str) -> bool {
             .all(|character| matches!(character, 'a'..='z' | 'A'..='Z' | '0'..='9' | '.' | '_' | '-'))
 }
 
-/// Checks that a node is registered, and that no drain keeps new replicas from it.
+/// Checks that a node may get new replicas: it is registered, and not draining at a feature level where that matters.
 fn accepts_replicas(metadata: &Metadata, node: NodeId) -> bool {
     let Some(registration) = metadata.node(node) else { return false };
     !registration.is_draining || metadata.feature_level() < DRAIN_BLOCKS_REPLICAS_LEVEL

@@ -24,7 +24,9 @@ impl Checkers {
     pub fn on_observation(&mut self, observation: Observation) {
         let verdict = match &observation {
             Observation::Watched(response) => self.clients_after_recovery.check_watch(response),
-            Observation::Executed { session, at } => self.clients_after_recovery.check_session(*session, *at),
+            Observation::Executed { session, at: command_index } => {
+                self.clients_after_recovery.check_session(*session, *command_index)
+            }
             // Only the coordination checker looks at these.
             Observation::Transacted(_)
             | Observation::Compacted { .. }
@@ -51,6 +53,7 @@ impl Checkers {
         self.count_checks(Rule::Acknowledged, acknowledged_count);
         self.count_checks(Rule::Oracle, acknowledged_count);
         self.record_verdict(acknowledged::check(history, &self.applied_commands));
+        // The oracle replays the calls in log order, and compares the results with those that the clients received.
         self.record_verdict(oracle::check(app, history, &self.applied_commands));
         self.check_liveness(shape, history);
         self.check_claims();
@@ -112,6 +115,7 @@ impl Checkers {
                 None => self.exempt(Exemption::IncompleteLog),
             }
         }
+        // The checker of access control needs the whole log too.
         if self.access.has_missed_entry {
             self.exempt(Exemption::IncompleteLog);
         }

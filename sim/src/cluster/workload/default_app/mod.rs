@@ -2,7 +2,7 @@
 //!
 //! The ledger has two releases with different snapshot formats. It also has timers, long polls, a per-process cache and
 //! a query that panics. The [`Program`] of a scenario selects what the nodes run: the second release, an upgrade to it
-//! from the first release or from the store alone, or only the store.
+//! from the first release or from the store alone, or only the store. In names, `Map` means the key-value store.
 //!
 //! In half of the seeds, the state machine runs off the node's task, and the node continues while a call is in progress.
 
@@ -32,6 +32,8 @@ use crate::cluster::storage::block_device::Device;
 /// The release of the ledger that has all commands and queries. Clients encode their calls for it.
 type LatestLedger = Typed<Ledger<2>>;
 
+/// The release that the nodes run before an upgrade, if there is one.
+const FIRST_RELEASE: u16 = 1;
 /// The state machine version with which a cluster starts.
 const FIRST_VERSION: u16 = 1;
 /// The state machine version that introduces the ledger, in an upgrade from the key-value store alone.
@@ -67,11 +69,11 @@ impl DefaultApp {
         }
     }
 
-    /// Creates the state machine of a release, with its state in memory. Release 1 is the one before the upgrade, if any.
+    /// Creates the state machine of a release, with its state in memory.
     fn in_memory_binary(&self, release: u16) -> Binary {
         match (self.program, release) {
-            (Program::Map, _) | (Program::MapUpgrade, 1) => Binary::Map(KeyValue::default()),
-            (Program::LedgerUpgrade, 1) => Binary::LedgerRelease1(WithMap::new(Typed::default())),
+            (Program::Map, _) | (Program::MapUpgrade, FIRST_RELEASE) => Binary::Map(KeyValue::default()),
+            (Program::LedgerUpgrade, FIRST_RELEASE) => Binary::LedgerRelease1(WithMap::new(Typed::default())),
             (Program::Ledger | Program::LedgerUpgrade, _) => {
                 Binary::LedgerRelease2(WithMap::new(Typed::default()))
             }
@@ -98,10 +100,10 @@ impl Application for DefaultApp {
     type Memory = SortedMap<Bytes, Bytes>;
 
     fn machine(&self) -> Self::Machine {
-        let first_release = 1;
-        self.machine_of(first_release)
+        self.machine_of(FIRST_RELEASE)
     }
 
+    /// Returns the number of releases: two if the program is an upgrade.
     fn releases(&self) -> u16 {
         if matches!(self.program, Program::LedgerUpgrade | Program::MapUpgrade) { 2 } else { 1 }
     }
@@ -110,6 +112,7 @@ impl Application for DefaultApp {
         IndirectMachine::new(self.in_memory_binary(release))
     }
 
+    /// Creates the state machine of a release, with the ledger's database on `disk` if the scenario asks for that.
     fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<Self::Machine> {
         let (mut stored_machine, settings) = match (self.in_memory_binary(release), self.on_disk) {
             (Binary::LedgerRelease1(_), Some(settings)) => {
@@ -147,12 +150,13 @@ impl Application for DefaultApp {
         (burst_at_ms > 0).then_some(burst_at_ms)
     }
 
+    /// Creates the state machine of another application, as if an operator had deployed the wrong binary.
     fn impostor(&self) -> Option<Self::Machine> {
         Some(IndirectMachine::new(Binary::Impostor(Typed::default())))
     }
 
+    /// Returns a command that stores `value`, on which no result depends. It lets a replica diverge unnoticed by clients.
     fn silent_command(&self, value: u64) -> Option<Bytes> {
-        // No result depends on the value that this command stores.
         Some(LatestLedger::command(&ledger::Command::Scribble(value)))
     }
 
@@ -165,6 +169,7 @@ impl Application for DefaultApp {
         }
     }
 
+    /// Generates the next call of a client.
     fn call(&self, last_seen_values: &mut Self::Memory, ticket: Ticket, rng: &mut Stream) -> Call {
         let value = self.random_value(ticket, rng);
         let shared_key = Bytes::from(format!("shared {}", rng.below(self.shared_key_count)));

@@ -1,5 +1,5 @@
-//! Runs the [programs](crate::cluster::workload) in the pure world: the production async client, on a runtime whose
-//! clock is paused.
+//! Runs the client [programs](crate::cluster::workload) in the pure (sans-IO) world. They use the production async client, on
+//! a runtime whose clock is paused.
 //!
 //! ```text
 //!   Event::RunPrograms ─► set the clock ─► pass the replies on ─► run all tasks until they wait ─► requests, events
@@ -79,12 +79,14 @@ impl<A: Application> World<A> {
         let is_poll_due = |programs: &mut RunningPrograms| programs.next_poll_millis == now_millis;
         let Some(mut programs) = self.programs.take_if(is_poll_due) else { return };
         let phase = self.phases.phase_at(&self.scenario.shape, now_millis);
+        // The programs can read the time, the log indexes that the checkers know, and the phase of the run.
         self.workload.publish(self.now, &self.checkers, phase);
         let have_all_ended = programs.poll_until(now_millis);
         for event in self.workload.take_events() {
             if let WorkloadEvent::BackedUp(file, report) = &event {
                 self.check_backup(file, report);
             }
+            // Recording an event returns the command that the world must run on a host, if the event asks for one.
             let host_command = event.record(&mut self.checkers, &mut self.effects, &mut self.coverage);
             if let Some((host, command)) = host_command {
                 self.run_host_command(host, command);
@@ -110,6 +112,8 @@ impl<A: Application> World<A> {
     }
 
     /// Checks that a command in a session does not let the cluster discard a result that its client still awaits.
+    ///
+    /// The command's *ticket* names its session, its number, and the results that the cluster may discard.
     fn check_ticket(&mut self, programs: &mut RunningPrograms, attempt: Attempt, request: &Request) {
         let Request::Propose(Proposal::Once { ticket, command }) = request else { return };
         // Tenants are the clients with names of their own. They send raw requests, also for each other's sessions.
@@ -117,6 +121,7 @@ impl<A: Application> World<A> {
         if is_tenant {
             return;
         }
+        // An empty command only keeps the session alive.
         let is_renewal = command.is_empty();
         programs.record_ticket(attempt.request_number, *ticket, is_renewal);
         if let Some(number) = programs.find_discarded_command(*ticket) {

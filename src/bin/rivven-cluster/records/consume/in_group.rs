@@ -47,6 +47,7 @@ pub async fn consume(
     let settings = GroupSettings {
         member: format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), std::process::id()),
         begins_at_end,
+        // A *difference* is a log that has diverged from the records that the group has read.
         stops_at_difference: options.on_difference == OnDivergence::Stop,
         ..GroupSettings::default()
     };
@@ -107,6 +108,7 @@ enum Event {
 }
 
 impl Member<'_> {
+    /// Prints records until a stop signal, a fatal error, the end of the output, or without `--follow` the end of the topic.
     async fn print_all(&mut self) -> Result<(), Failure> {
         let has_follow_flag = self.options.follow;
         let mut last_printed_at = Instant::now();
@@ -157,7 +159,7 @@ impl Member<'_> {
         let timeout = if has_follow_flag { None } else { self.options.connection.timeout };
         // Without a timeout, the branch that waits for this deadline is disabled.
         let deadline = Instant::now() + timeout.unwrap_or_default();
-        // The notice is considered once in each call, until it has been printed.
+        // Each call checks once whether to print the notice about waiting for partitions, until it has been printed.
         let mut may_report_wait = !self.has_reported_wait;
         loop {
             let consumer = &mut self.consumer;
@@ -234,6 +236,7 @@ impl Member<'_> {
             match wait_result? {
                 PrinterState::Ready => return Ok(ControlFlow::Continue(())),
                 PrinterState::Finished => return Ok(ControlFlow::Break(())),
+                // The partition was revoked, so its next owner prints the rest.
                 PrinterState::Printing if !self.consumer.owns(&batch) => self.printer.stop(),
                 PrinterState::Printing => {}
             }
