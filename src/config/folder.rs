@@ -184,20 +184,20 @@ impl NodeFolder {
         if !self.file().exists() {
             return Ok((FolderState::Empty, DataState::Empty));
         }
-        let file = NodeFile::read(&self.file())?;
-        let node = file.settings.node_id;
-        if file.has_lost_its_data() {
+        let node_file = NodeFile::read(&self.file())?;
+        let node = node_file.settings.node_id;
+        if node_file.has_lost_its_data() {
             return Ok((FolderState::DataLost(node), DataState::Empty));
         }
         // The certificates exist even after an interrupted join, which replaces them only after it has moved the old data.
-        let credentials = file.runnable.tls.files().read().map_err(|error| {
+        let credentials = node_file.runnable.tls.files().read().map_err(|error| {
             self.occupied_error(format!(
                 "holds node {node}, but not its certificate and key ({error}): put them back, or use an empty directory \
                  and `join --replace {node}`"
             ))
         })?;
         // A store that is new, in use or damaged counts as ready: the node deals with it at startup.
-        let data_state = file.data_state(&credentials.identity().cluster);
+        let data_state = node_file.data_state(&credentials.identity().cluster);
         let is_removed = matches!(data_state, DataState::Removed | DataState::Superseded(_));
         let folder_state = if is_removed { FolderState::Removed(node) } else { FolderState::Ready(node) };
         Ok((folder_state, data_state))
@@ -315,8 +315,8 @@ impl NodeFolder {
 
     /// Rejects a directory with an incomplete restore, in which no other node may be set up.
     pub(super) fn check_no_incomplete_restore(&self) -> Result<(), FolderError> {
-        let open_result = SystemFolder::look(&self.path.join(DATA_DIR));
-        match open_result.and_then(|data_folder| check_restored(&data_folder)) {
+        let read_only_data_dir = SystemFolder::look(&self.path.join(DATA_DIR));
+        match read_only_data_dir.and_then(|data_folder| check_restored(&data_folder)) {
             Err(error @ StorageError::Unfinished { .. }) => Err(error.into()),
             // A data directory that is missing or cannot be opened shows no restore.
             Ok(()) | Err(_) => Ok(()),
@@ -388,8 +388,8 @@ impl NodeFolder {
         data_dir: &Path,
     ) -> io::Result<()> {
         self.write(CONFIG_FILE, ENROLLED_COMMENT.append_to_text(config_text))?;
-        if let Ok(file) = NodeFile::read(&self.file()) {
-            file.forget_lineage();
+        if let Ok(node_file) = NodeFile::read(&self.file()) {
+            node_file.forget_lineage();
         }
         fs::create_dir_all(data_dir)?;
         fs::File::create(data_dir.join(MARKER_FILE))?.sync_all()?;

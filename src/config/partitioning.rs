@@ -89,13 +89,13 @@ pub(super) fn read(
 }
 
 fn read_replication_settings(section: &Section) -> Result<replicas::Settings, ConfigError> {
-    let default = replicas::Settings::default();
+    let defaults = replicas::Settings::default();
     let lag_max_ms = read_positive("replica_lag_max_ms", section.replica_lag_max_ms.as_ref())?;
     let wait_max_ms = read_positive("fetch_wait_max_ms", section.fetch_wait_max_ms.as_ref())?;
-    let lag_max = lag_max_ms.map_or(default.replica.lag_max, Duration::from_millis);
-    let wait_max = wait_max_ms.map_or(default.wait_max, Duration::from_millis);
-    let per_replica = replica::Settings { lag_max, ..default.replica };
-    Ok(replicas::Settings { replica: per_replica, wait_max, ..default })
+    let lag_max = lag_max_ms.map_or(defaults.replica.lag_max, Duration::from_millis);
+    let wait_max = wait_max_ms.map_or(defaults.wait_max, Duration::from_millis);
+    let per_replica = replica::Settings { lag_max, ..defaults.replica };
+    Ok(replicas::Settings { replica: per_replica, wait_max, ..defaults })
 }
 
 fn read_controller_settings(section: &Section) -> Result<controller::Settings, ConfigError> {

@@ -67,10 +67,10 @@ impl KeyValue {
                 buffer.extend_from_slice(&KEY_VERSIONS_FORMAT_PREFIX);
                 codec::encode_into(&(&self.entries, optional_state, last_changes), buffer);
             }
-            (Some(state), None) => {
+            (Some(transaction_state), None) => {
                 buffer.extend_from_slice(&HISTORY_FORMAT_PREFIX);
                 let entries = ProjectedMap { entries: &self.entries, project: |versioned| &versioned.entry };
-                codec::encode_into(&(entries, state), buffer);
+                codec::encode_into(&(entries, transaction_state), buffer);
             }
             (None, None) => {
                 let values =
@@ -83,16 +83,17 @@ impl KeyValue {
     pub(super) fn restore_snapshot(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
         let restore_error = |error: codec::CodecError| RestoreError(error.to_string());
         if let Some(content) = snapshot.strip_prefix(&KEY_VERSIONS_FORMAT_PREFIX) {
-            let (entries, state, last_changes) = codec::decode_state(content).map_err(restore_error)?;
-            *self = KeyValue::from_parts(entries, state, Some(last_changes));
+            let (entries, transaction_state, last_changes) =
+                codec::decode_state(content).map_err(restore_error)?;
+            *self = KeyValue::from_parts(entries, transaction_state, Some(last_changes));
         } else if let Some(content) = snapshot.strip_prefix(&HISTORY_FORMAT_PREFIX) {
-            let (unversioned_entries, state): (SortedMap<Key, Entry>, TransactionState) =
+            let (unversioned_entries, transaction_state): (SortedMap<Key, Entry>, TransactionState) =
                 codec::decode_state(content).map_err(restore_error)?;
             let entries = unversioned_entries
                 .into_iter()
                 .map(|(key, entry)| (key, VersionedEntry::from(entry)))
                 .collect();
-            *self = KeyValue::from_parts(entries, Some(state), None);
+            *self = KeyValue::from_parts(entries, Some(transaction_state), None);
         } else {
             let values: SortedMap<Bytes, Bytes> = codec::decode_state(snapshot).map_err(restore_error)?;
             let entries = values

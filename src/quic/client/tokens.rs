@@ -85,12 +85,14 @@ impl Client {
     /// Fails like [`Client::own_grants`], and without an operator certificate.
     pub async fn stale_tokens(&self) -> Result<Vec<String>, TokenError> {
         let (_applied_index, response) = self.query_access(AccessQuery::TokenAuthorities).await?;
-        let AccessAnswer::TokenAuthorities(tokens) = response else { return Err(unexpected(&response)) };
+        let AccessAnswer::TokenAuthorities(pinned_cas_by_token) = response else {
+            return Err(unexpected(&response));
+        };
         let credentials = self.credentials();
         let trusted_ca_hashes: Vec<_> =
             credentials.authorities.iter().chain(&credentials.chain).filter_map(authority_hash).collect();
         let mut stale_token_ids = Vec::new();
-        for (token_id, pinned_ca_hash) in tokens {
+        for (token_id, pinned_ca_hash) in pinned_cas_by_token {
             if !trusted_ca_hashes.contains(&pinned_ca_hash) {
                 stale_token_ids.push(token_id);
             }
@@ -139,7 +141,7 @@ impl Client {
         {
             return Err(TokenError::OtherAuthority(node));
         }
-        let client = self.begin_compound_operation().await?;
+        let operation_client = self.begin_compound_operation().await?;
         for (node, join) in &uncertified_joins {
             let root_ca = authority
                 .trust_anchor_for(join.authority, &credentials)
@@ -147,7 +149,9 @@ impl Client {
             let public_key = join.joiner.key;
             let chain =
                 authority.issue_for_joiner(*node, &credentials.identity().cluster, public_key, root_ca)?;
-            client.send_enrollment_request(EnrollmentRequest::Change(Change::Certify(*node, chain))).await?;
+            operation_client
+                .send_enrollment_request(EnrollmentRequest::Change(Change::Certify(*node, chain)))
+                .await?;
         }
         Ok(uncertified_joins.into_iter().map(|(node, _)| node).collect())
     }
@@ -178,16 +182,16 @@ impl Client {
     /// Fails like [`Client::change_members`]. It is safe to retry.
     pub async fn cancel_join(&self, node: NodeId) -> Result<Members, ClientError> {
         let pending_join = self.pending_joins().await?.into_iter().find(|join| join.node == node);
-        let client = self.begin_compound_operation().await?;
+        let operation_client = self.begin_compound_operation().await?;
         // A node that still waits for its certificate, or has not contacted the leader, is not a member. Only a member can be
         // removed, so add it as a learner first.
         if let Some(PendingJoin { address, stage: JoinStage::Certificate | JoinStage::Start, .. }) =
             pending_join
         {
             let becomes_voter = false;
-            client.add_member(node, address, becomes_voter).await?;
+            operation_client.add_member(node, address, becomes_voter).await?;
         }
-        client.change_members(vec![Step::Remove(node)]).await
+        operation_client.change_members(vec![Step::Remove(node)]).await
     }
 
     /// Asks the node of this process whether a join would be accepted, and which member it would replace.

@@ -130,9 +130,11 @@ pub(crate) struct Setting {
 ///
 /// They are a channel binding (RFC 5705): both ends derive them from the TLS session and from `joiner`.
 fn connection_challenge(connection: &Connection, joiner: &JoiningNode) -> Option<[u8; 32]> {
-    let mut bytes = [0; 32];
-    connection.export_keying_material(&mut bytes, b"EXPORTER-rivven-join", &codec::encode(joiner)).ok()?;
-    Some(bytes)
+    let mut challenge = [0; 32];
+    connection
+        .export_keying_material(&mut challenge, b"EXPORTER-rivven-join", &codec::encode(joiner))
+        .ok()?;
+    Some(challenge)
 }
 
 /// The reason why a node failed to join.

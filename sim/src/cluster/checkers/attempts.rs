@@ -96,11 +96,11 @@ impl Attempts {
             Some(_) | None => None,
         };
         self.redirects_in_a_row = if redirect_target.is_some() { self.redirects_in_a_row + 1 } else { 0 };
-        let is_previous_node_trusted = self
+        let is_redirecting_node_trusted = self
             .last_attempt
             .as_ref()
             .is_some_and(|previous| !is_within(SUSPICION_WINDOW, self.suspected_at.get(&previous.to)));
-        let follows_trusted_redirect = redirect_target.as_ref() == Some(to) && is_previous_node_trusted;
+        let follows_trusted_redirect = redirect_target.as_ref() == Some(to) && is_redirecting_node_trusted;
         let is_first_query_attempt = id.attempt == 1 && matches!(request, Request::Query { .. });
         let is_to_local_node = self.local_node.as_ref() == Some(to);
         let is_local_shortcut = is_first_query_attempt && is_to_local_node && self.prefers_remote_node;

@@ -57,8 +57,8 @@ pub fn add_state_machine_faults(
             _ => {}
         }
     }
-    let forbids_slow_machines = plan.has_fault(FaultKind::SplitBrain) || plan.has_fault(FaultKind::Clone);
-    if plan.shape.offloads && !forbids_slow_machines && plan.rng.chance(1, 2) {
+    let forbids_slowdown = plan.has_fault(FaultKind::SplitBrain) || plan.has_fault(FaultKind::Clone);
+    if plan.shape.offloads && !forbids_slowdown && plan.rng.chance(1, 2) {
         plan.add_slow_machines();
     }
 }

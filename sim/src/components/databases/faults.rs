@@ -85,8 +85,8 @@ pub(super) fn run_step(cluster: &mut Cluster) {
     for id in three_node_ids() {
         cluster.start(id);
     }
-    let millis = cluster.rng.below(2000);
-    cluster.run_up_to_millis(millis);
+    let pause_ms = cluster.rng.below(2000);
+    cluster.run_up_to_millis(pause_ms);
     for id in three_node_ids() {
         if !cluster.processes.running.contains_key(&id) && cluster.rng.chance(1, 2) {
             rehearse_recovery(cluster, id);
@@ -251,33 +251,33 @@ fn foreign_tables(host: &Host, rng: &mut Stream) -> Tables {
     let mut foreign_host = host.clone();
     foreign_host.disk = Disk::default();
     foreign_host.history = ChainHistory::default();
-    let mut machine = foreign_host.open_database().expect("it is new");
+    let mut state_machine = foreign_host.open_database().expect("it is new");
     let empty_snapshot = [];
     assert!(
-        machine.restore(&empty_snapshot).is_err(),
+        state_machine.restore(&empty_snapshot).is_err(),
         "a database that no node has found restores a snapshot"
     );
     // A node calls `stored` when it starts, which enables snapshots.
-    let snapshot = machine.stored().expect("it is on disk").snapshot();
+    let snapshot = state_machine.stored().expect("it is on disk").snapshot();
     let restore_index = rng.between(1, 60);
-    let refused_count = 3;
-    for index in 1..restore_index + refused_count {
+    let refused_command_count = 3;
+    for index in 1..restore_index + refused_command_count {
         if index == restore_index {
-            machine.restore(&snapshot).expect("it is its own");
+            state_machine.restore(&snapshot).expect("it is its own");
         }
         let feature_level = 1;
         let context = Context::new(LogIndex::new(index), feature_level);
         let command = random_command(rng, 100);
         // Taken as a query, the command would not wait for a change.
-        assert_eq!(machine.waits_for(&command), None);
+        assert_eq!(state_machine.waits_for(&command), None);
         let bypasses_journal = index > 1 && rng.chance(1, 8);
         let is_applied = if bypasses_journal {
-            machine.tamper(&context, &command)
+            state_machine.tamper(&context, &command)
         } else {
-            machine.try_apply(&context, &command).is_ok()
+            state_machine.try_apply(&context, &command).is_ok()
         };
         assert_eq!(is_applied, index < restore_index, "only a checked database applies commands");
     }
-    drop(machine);
+    drop(state_machine);
     foreign_host.disk.tables()
 }

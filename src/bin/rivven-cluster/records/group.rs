@@ -222,14 +222,14 @@ async fn reset(
     let partition_count = manager.partitions(&selector.topic)?;
     let mut new_positions = Vec::new();
     let partition_numbers = match only_partition {
-        Some(number) => vec![number],
+        Some(partition_number) => vec![partition_number],
         None => (0..partition_count).collect(),
     };
-    for number in partition_numbers {
-        let position = new_start
-            .position(manager, &selector.topic, number)
-            .await
-            .map_err(|error| Failure(format!("partition {number}: {error}; nothing was changed")))?;
+    for partition_number in partition_numbers {
+        let position =
+            new_start.position(manager, &selector.topic, partition_number).await.map_err(|error| {
+                Failure(format!("partition {partition_number}: {error}; nothing was changed"))
+            })?;
         new_positions.push(position);
     }
     group_positions.store(&new_positions).await?;

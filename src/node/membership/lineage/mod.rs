@@ -324,11 +324,11 @@ fn send_greeting_over(cx: &mut Context, to: NodeId, address: &PeerName, responds
         knows_recipient: cx.is_member(to),
     };
     if cx.can_send() {
-        let depends_on = None;
+        let awaited_raft_write = None;
         cx.send_when_durable(
             Peer::Address(address.clone()),
             PeerMessage::Greeting(Box::new(greeting)),
-            depends_on,
+            awaited_raft_write,
         );
     }
 }

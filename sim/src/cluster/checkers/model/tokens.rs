@@ -159,8 +159,8 @@ impl Enrollment {
             }
             Change::Amend(node_id, joining_node) => {
                 if let Some(admission) = self.admissions.get_mut(&node_id) {
-                    let is_renewal_due = admission.expires - now < ADMISSION_LIFETIME / 2;
-                    if admission.newcomer != joining_node || is_renewal_due {
+                    let is_extension_due = admission.expires - now < ADMISSION_LIFETIME / 2;
+                    if admission.newcomer != joining_node || is_extension_due {
                         admission.newcomer = joining_node;
                         admission.expires = now + ADMISSION_LIFETIME;
                     }

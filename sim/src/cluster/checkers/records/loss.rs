@@ -13,11 +13,11 @@ impl Records {
     /// Moves the baseline if this is the first check of a replica since it has won an unclean election.
     pub(super) fn detect_unclean_election(&mut self, node: u64, id: PartitionId, replica: &Replica) {
         let is_uncleanly_elected = replica.view().partition.is_recovering;
-        if let Some(epoch) = replica.leads()
+        if let Some(leader_epoch) = replica.leads()
             && is_uncleanly_elected
-            && self.baseline_epochs.get(&id).is_none_or(|baseline_epoch| *baseline_epoch < epoch)
+            && self.baseline_epochs.get(&id).is_none_or(|baseline_epoch| *baseline_epoch < leader_epoch)
         {
-            self.baseline_epochs.insert(id, epoch);
+            self.baseline_epochs.insert(id, leader_epoch);
             self.move_baseline(node, id, replica);
         }
     }
@@ -33,8 +33,8 @@ impl Records {
 
     /// Discards the committed records that the winner of an unclean election lacks.
     fn move_baseline(&mut self, winner_node: u64, id: PartitionId, winner: &Replica) {
-        let winner_log = winner.log();
-        let batches_in_log = self.log(winner_node, id).map(batches_by_offset).unwrap_or_default();
+        let winner_offsets = winner.log();
+        let winner_batches = self.log(winner_node, id).map(batches_by_offset).unwrap_or_default();
         let committed = self.committed.entry(id).or_default();
         let start_bounds = self.start_bounds.get(&id).copied().unwrap_or_default();
         self.superseded_baselines.push(SupersededBaseline {
@@ -43,23 +43,24 @@ impl Records {
             leader_start: start_bounds.leader_start,
         });
         // Keeps the gapless run of committed batches that the winner has on its disk, from the start of its log.
-        let mut kept_end = winner_log.start;
+        let mut kept_end = winner_offsets.start;
         committed.batches.retain(|_, batch| {
             let is_contiguous = batch.first_offset <= kept_end;
-            let is_kept = is_contiguous && batch.end() <= winner_log.durable && batch.is_in(&batches_in_log);
+            let is_kept =
+                is_contiguous && batch.end() <= winner_offsets.durable && batch.is_in(&winner_batches);
             if is_kept {
                 kept_end = batch.end();
             }
             is_kept
         });
-        let kept_offsets = winner_log.start..kept_end;
+        let kept_offsets = winner_offsets.start..kept_end;
         committed.offsets_by_sequence.retain(|_, first_offset| kept_offsets.contains(first_offset));
         committed.offsets_by_value.retain(|_, offset| kept_offsets.contains(offset));
         committed.last_record_numbers.clear();
         committed.end = kept_end;
         // Other replicas may have deleted records that the winner keeps, so their logs may start anywhere in the kept range.
         let deleted_before = self.deleted_before(id);
-        let leader_start = deleted_before.min(kept_end).max(winner_log.start);
+        let leader_start = deleted_before.min(kept_end).max(winner_offsets.start);
         self.start_bounds.insert(id, StartBounds { leader_start, ..StartBounds::default() });
         self.committed_at_backup_start.ends.remove(&id);
         let nodes: Vec<u64> = self.logs.keys().copied().collect();
@@ -76,26 +77,26 @@ impl Records {
         self.leader_epochs.remove(&(node, id));
     }
 
-    /// Records a forced recovery or a restore, after which the cluster continues with `node` alone. The committed records that
-    /// are in its `logs` must stay; the others are lost.
-    pub fn on_recovery(&mut self, node: u64, logs: &Logs<()>) {
+    /// Records a forced recovery or a restore, after which the cluster continues with `survivor` alone. The committed records that
+    /// are in its `survivor_logs` must stay; the others are lost.
+    pub fn on_recovery(&mut self, survivor: u64, survivor_logs: &Logs<()>) {
         for (id, committed) in &mut self.committed {
-            let Some(log) = logs.get(*id) else {
+            let Some(log) = survivor_logs.get(*id) else {
                 self.lost_in_recovery.insert(*id);
                 *committed = CommittedRecords::default();
                 continue;
             };
-            let is_log_complete = committed.truncate_to_match(log);
-            if !is_log_complete {
+            let log_has_all_batches = committed.truncate_to_match(log);
+            if !log_has_all_batches {
                 self.lost_in_recovery.insert(*id);
             }
         }
         // A partition that the survivor lacks can be created again, and then reuses offsets and leader epochs.
-        self.written_records.retain(|(id, _, _), _| logs.get(*id).is_some());
-        self.appended_at.retain(|(id, _, _), _| logs.get(*id).is_some());
-        self.logs = SortedMap::from([(node, logs.clone().without_tombstones())]);
+        self.written_records.retain(|(id, _, _), _| survivor_logs.get(*id).is_some());
+        self.appended_at.retain(|(id, _, _), _| survivor_logs.get(*id).is_some());
+        self.logs = SortedMap::from([(survivor, survivor_logs.clone().without_tombstones())]);
         self.sent_watermarks.clear();
-        self.undo_unclean_elections(logs);
+        self.undo_unclean_elections(survivor_logs);
         self.baseline_epochs.clear();
         for start_bounds in self.start_bounds.values_mut() {
             start_bounds.acknowledged_start = Offset::default();
@@ -107,16 +108,16 @@ impl Records {
         self.queued_responses.clear();
     }
 
-    /// Restores the committed records and the deletions that unclean elections discarded, if the survivor's `logs` have them.
-    fn undo_unclean_elections(&mut self, logs: &Logs<()>) {
+    /// Restores the committed records and the deletions that unclean elections discarded, if the survivor's `survivor_logs` have them.
+    fn undo_unclean_elections(&mut self, survivor_logs: &Logs<()>) {
         for mut superseded in core::mem::take(&mut self.superseded_baselines) {
             let id = superseded.id;
-            let Some(log) = logs.get(id) else { continue };
+            let Some(log) = survivor_logs.get(id) else { continue };
             // The survivor's log may start as late as that of a leader before the election.
             let restored_start = log.start().min(superseded.leader_start);
             let start_bounds = self.start_bounds.entry(id).or_default();
             start_bounds.leader_start = restored_start.max(start_bounds.leader_start);
-            let is_log_complete = superseded.committed.truncate_to_match(log);
+            let log_has_all_batches = superseded.committed.truncate_to_match(log);
             let restored = superseded.committed;
             let committed = self.committed.entry(id).or_default();
             if committed.end < restored.end {
@@ -124,7 +125,7 @@ impl Records {
                     .batches
                     .iter()
                     .any(|(first_offset, batch)| restored.batches.get(first_offset) != Some(batch));
-                if replaces_committed_batch || !is_log_complete {
+                if replaces_committed_batch || !log_has_all_batches {
                     self.lost_in_recovery.insert(id);
                 }
                 *committed = restored;
