@@ -96,10 +96,10 @@ impl Syncing {
         self.accused.len()
     }
 
-    /// Gives notified members more time after this process was paused for `stall`, because refutations may have been missed.
-    pub(super) fn postpone_deadlines(&mut self, stall: Duration) {
+    /// Gives notified members more time after this process was paused for `pause`, because refutations may have been missed.
+    pub(super) fn postpone_deadlines(&mut self, pause: Duration) {
         for notice in &mut self.notified {
-            notice.deadline = notice.deadline + stall;
+            notice.deadline = notice.deadline + pause;
         }
     }
 }

@@ -67,11 +67,11 @@ impl SegmentLog {
         }
         metrics::counter!("rivven_damage_found_total").increment(1);
         let positions = self.load_positions(extent.segment)?;
-        let lost_end = match positions.batches_from(read.partition, &extent, read.from).first() {
+        let lost_end_offset = match positions.batches_from(read.partition, &extent, read.from).first() {
             Some(damaged_batch) => damaged_batch.end(),
             None => positions.end_of_missing_records(read.partition, &extent, read.from),
         };
-        Ok(ReadOutcome::Lost(read.from..lost_end))
+        Ok(ReadOutcome::Lost(read.from..lost_end_offset))
     }
 
     /// Reads batches, up to the first one that is damaged. Unlike `read_batches`, it does not rescan and retry.
@@ -100,20 +100,22 @@ impl SegmentLog {
     /// If a segment has neither, it is scanned only for the first batch. Otherwise the read ends before that segment.
     fn select_batches(&mut self, read: &Read) -> io::Result<Vec<Entry<PayloadLocation>>> {
         let mut selected = Vec::new();
-        let mut from = read.from;
+        let mut next_offset = read.from;
         let mut remaining_bytes = read.bytes;
         let mut trailer_count = 0;
         loop {
-            let Some(extent) = self.index.extents(read.partition, from).next() else { return Ok(selected) };
+            let Some(extent) = self.index.extents(read.partition, next_offset).next() else {
+                return Ok(selected);
+            };
             let next_entries = if self.position_cache.contains(extent.segment) {
-                self.load_positions(extent.segment)?.batches_from(read.partition, &extent, from)
+                self.load_positions(extent.segment)?.batches_from(read.partition, &extent, next_offset)
             } else if trailer_count < TRAILERS_PER_READ_MAX
                 && let Some(positions) = self.load_section(extent.segment, read.partition)
             {
                 trailer_count += 1;
-                positions.batches_from(read.partition, &extent, from)
+                positions.batches_from(read.partition, &extent, next_offset)
             } else if selected.is_empty() {
-                self.load_positions(extent.segment)?.batches_from(read.partition, &extent, from)
+                self.load_positions(extent.segment)?.batches_from(read.partition, &extent, next_offset)
             } else {
                 return Ok(selected);
             };
@@ -131,7 +133,7 @@ impl SegmentLog {
                 if !fits && !selected.is_empty() {
                     return Ok(selected);
                 }
-                from = entry.end();
+                next_offset = entry.end();
                 remaining_bytes = remaining_bytes.saturating_sub(payload_bytes);
                 selected.push(entry);
             }

@@ -189,8 +189,8 @@ impl SegmentLog {
         let record_bytes = to_u64(self.buffer.len());
         let remaining_bytes = self.remaining_segment_bytes();
         let goes_to_next_segment = record_bytes > remaining_bytes;
-        let leaves_margin = goes_to_next_segment || record_bytes + self.margin_bytes() <= remaining_bytes;
-        if self.is_margin_reduced || leaves_margin {
+        let keeps_margin_free = goes_to_next_segment || record_bytes + self.margin_bytes() <= remaining_bytes;
+        if self.is_margin_reduced || keeps_margin_free {
             return Ok(());
         }
         if self.spares.count() == 0 {

@@ -342,12 +342,12 @@ impl Shape {
     pub fn draw(rng: &mut Stream, scale: Scale, fixed_node_count: Option<u64>) -> Shape {
         let election_min = rng.between(100, 300);
         // Each size is `(initial members, joining nodes)`.
-        let sizes: &[(u64, u64)] = match scale {
+        let cluster_sizes: &[(u64, u64)] = match scale {
             Scale::Small => &SMALL_CLUSTER_SIZES,
             Scale::Ordinary => &[(3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 1), (5, 0)],
             Scale::Full => &[(3, 2), (4, 1), (5, 0), (5, 0), (5, 1), (5, 2), (6, 0), (7, 0), (7, 1)],
         };
-        let (initial_member_count, joiner_count) = *pick(rng, sizes);
+        let (initial_member_count, joiner_count) = *pick(rng, cluster_sizes);
         let nodes = fixed_node_count.unwrap_or(initial_member_count + joiner_count);
         let think_min_ms = *pick(rng, &[0, 2, 10, 50]);
         let write_min_micros = *pick(rng, &[50, 500, 1000]);

@@ -115,8 +115,8 @@ fn must_be_rejected(fleet: &Fleet, host: HostNumber, caller: Caller, request: &R
         };
         steps.iter().any(is_invalid_step)
     } else if let Request::AddMember { node, .. } = request {
-        let is_used = membership.contains(*node) || membership.removed().contains(node);
-        caller != Caller::Operator || is_used || is_revoked(fleet, host, *node)
+        let is_id_used = membership.contains(*node) || membership.removed().contains(node);
+        caller != Caller::Operator || is_id_used || is_revoked(fleet, host, *node)
     } else if let Request::HandOver { to: Some(node) } = request {
         caller != Caller::Operator || !membership.is_voter(*node)
     } else {

@@ -194,8 +194,8 @@ impl DatabaseHandle {
             }
             engine.run_timers(maintenance.now);
             engine.clean_up()?;
-            if let Some(last_index) = maintenance.gap_check_last_index {
-                engine.continue_transfer(last_index, maintenance.chunk, &mut round)?;
+            if let Some(last_log_index) = maintenance.gap_check_last_index {
+                engine.continue_transfer(last_log_index, maintenance.chunk, &mut round)?;
             }
             engine.fill_report(&mut round);
             round.request = engine.next_request(round.report.gap, maintenance.feature_level);
@@ -274,9 +274,9 @@ impl Engine {
         let has_revoked_readers = self.revoke_readers_over_allowance();
         let must_sync = has_revoked_readers || (is_out_of_space && self.views.can_release_pages());
         // Do not trim a database that has not passed the check for a gap: it may belong to another cluster.
-        let deletions = if self.position.is_usable() { self.trim_journal()? } else { Vec::new() };
-        if must_sync || !deletions.is_empty() {
-            self.commit_with_journal(deletions, SyncMode::forced_if(must_sync))?;
+        let journal_deletions = if self.position.is_usable() { self.trim_journal()? } else { Vec::new() };
+        if must_sync || !journal_deletions.is_empty() {
+            self.commit_with_journal(journal_deletions, SyncMode::forced_if(must_sync))?;
         }
         // The unused space in the files counts only while the disk is short of space, and is then measured afresh.
         self.space.reusable_bytes = 0;
@@ -299,13 +299,13 @@ impl Engine {
     /// Stores a chunk or installs a part of the spool, and checks whether the database has the state.
     fn continue_transfer(
         &mut self,
-        last_index: LogIndex,
-        chunk: Option<(NodeId, Bytes)>,
+        last_log_index: LogIndex,
+        received_fragment: Option<(NodeId, Bytes)>,
         round: &mut Round,
     ) -> DatabaseResult<()> {
         let Round { report, resources, .. } = round;
         self.resume_spool()?;
-        report.gap = self.find_gap(last_index)?;
+        report.gap = self.find_gap(last_log_index)?;
         if self.is_anchored() {
             self.position.trust();
         }
@@ -314,10 +314,10 @@ impl Engine {
                 // The delay is this node's own. Report an empty chunk as progress, so that the node keeps its source.
                 let stored_bytes = 0;
                 report.stored = Some((stored_bytes, TICK_INTERVAL));
-            } else if let Some((source, message)) = chunk {
-                let has_made_progress = self.receive(source, &message)?;
+            } else if let Some((source, encoded_fragment)) = received_fragment {
+                let has_made_progress = self.receive(source, &encoded_fragment)?;
                 if has_made_progress {
-                    let stored_bytes = len_u64(&message);
+                    let stored_bytes = len_u64(&encoded_fragment);
                     report.stored = Some((stored_bytes, self.rate_limit_delay(stored_bytes)));
                 }
             }
@@ -325,7 +325,7 @@ impl Engine {
             for _ in 0..CHUNKS_PER_ROUND {
                 resources.has_more = self.install_next_chunk()?;
             }
-            report.gap = self.find_gap(last_index)?;
+            report.gap = self.find_gap(last_log_index)?;
         }
         self.position.on_gap_checked(report.gap);
         // Once the database is usable, the node acknowledges entries, so a crash must not take the state away again.

@@ -158,17 +158,18 @@ impl RecordCopier<'_> {
     }
 
     fn begin_step(&mut self, copy: LogCopy) -> Result<(), BackupError> {
-        let Some(state) = self.metadata.partition(copy.partition) else {
+        let Some(partition_state) = self.metadata.partition(copy.partition) else {
             self.deleted_topics.insert(copy.partition.topic);
             return Ok(());
         };
         let address_of = |id: NodeId| self.metadata.node(id).map(|node| node.address.clone());
-        let Some(leader) = state.leader.and_then(address_of) else {
+        let Some(leader) = partition_state.leader.and_then(address_of) else {
             return self.retry_or_give_up(copy, &CopyError::NoLeader);
         };
-        let follower_ids = state.in_sync.iter().copied().filter(|id| Some(*id) != state.leader);
+        let follower_ids =
+            partition_state.in_sync.iter().copied().filter(|id| Some(*id) != partition_state.leader);
         let followers = follower_ids.filter_map(address_of).collect();
-        let epoch = state.leader_epoch;
+        let epoch = partition_state.leader_epoch;
         let read_bytes = self.read_bytes;
         let replicas = ReplicaSet { partition: copy.partition, epoch, leader, followers, read_bytes };
         self.running_steps.push(self.client.step(copy, replicas));

@@ -136,13 +136,13 @@ impl State {
 /// Returns a map with these entries, which is the previous one if they have not changed.
 fn reuse_if_equal<'a, K: Clone + Ord + 'a, V: Clone + PartialEq + 'a>(
     previous: Option<Arc<SortedMap<K, V>>>,
-    entries: impl Iterator<Item = (&'a K, &'a V)> + Clone,
+    pairs: impl Iterator<Item = (&'a K, &'a V)> + Clone,
 ) -> Arc<SortedMap<K, V>> {
     if let Some(previous) = previous
-        && previous.len() == entries.clone().count()
-        && previous.iter().zip(entries.clone()).all(|(old, new)| old == new)
+        && previous.len() == pairs.clone().count()
+        && previous.iter().zip(pairs.clone()).all(|(old, new)| old == new)
     {
         return previous;
     }
-    Arc::new(entries.map(|(key, value)| (key.clone(), value.clone())).collect())
+    Arc::new(pairs.map(|(key, value)| (key.clone(), value.clone())).collect())
 }

@@ -205,16 +205,16 @@ impl<A: Application> World<A> {
         let recovered = survivor_state.and_then(|survivor_state| {
             // `Some` if the database has contents that a replay of the log would not produce.
             let database_contents = disk.rows_not_from_log(binary, &survivor_state)?;
-            let durable = disk.read_durable(&store_owner(node))?;
-            Ok((database_contents, survivor_state, durable))
+            let recovered_state = disk.read_durable(&store_owner(node))?;
+            Ok((database_contents, survivor_state, recovered_state))
         });
         match recovered {
-            Ok((database_contents, survivor_state, durable)) => {
+            Ok((database_contents, survivor_state, recovered_state)) => {
                 self.effects.record(window.id, window.fault.kind());
                 // Some of the lost nodes may run again beside the new cluster.
                 self.restart_lost_nodes(node, &survivor_state.durable);
-                self.checkers.adopt_survivor_database(&self.app, database_contents, &durable);
-                self.checkers.on_recovery(node, &survivor_state, &durable);
+                self.checkers.adopt_survivor_database(&self.app, database_contents, &recovered_state);
+                self.checkers.on_recovery(node, &survivor_state, &recovered_state);
                 self.start_soon(node);
             }
             Err(error) => self.checkers.on_operation_failure(node, &error),
