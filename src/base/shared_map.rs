@@ -89,16 +89,16 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
         previous_value
     }
 
-    /// Changes the value of a key if it has one. Otherwise, sets it to the value that `make` returns.
+    /// Changes the value of a key if it has one. Otherwise, sets it to the value that `make_value` returns.
     pub(crate) fn update_or_insert_with(
         &mut self,
         key: K,
-        change: impl FnOnce(&mut V),
-        make: impl FnOnce() -> V,
+        update: impl FnOnce(&mut V),
+        make_value: impl FnOnce() -> V,
     ) {
         let chunk = chunk_for_insert(&mut self.chunks, &key);
         let previous_length = chunk.len();
-        chunk.entry(key).and_modify(change).or_insert_with(make);
+        chunk.entry(key).and_modify(update).or_insert_with(make_value);
         if chunk.len() > previous_length {
             self.length += 1;
             if let Some((middle_key, upper_half)) = split_if_too_long(chunk) {

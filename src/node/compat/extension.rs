@@ -114,8 +114,8 @@ impl Extension {
             Extension::Sighting(sighting) => encode_control(SIGHTING, sighting),
             Extension::Unreached(members) => encode_control(UNREACHED, members),
             Extension::OlderCluster { node, is_final } => encode_control(OLDER_CLUSTER, &(node, is_final)),
-            Extension::ClusterAge { time, node, listing } => {
-                codec::encode(&(MEMBER_RECORD_ENTRY, time, node, listing)).into()
+            Extension::ClusterAge { time: age, node, listing } => {
+                codec::encode(&(MEMBER_RECORD_ENTRY, age, node, listing)).into()
             }
         }
     }

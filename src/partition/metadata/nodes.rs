@@ -57,7 +57,7 @@ impl Metadata {
             return Err(Refusal::NodeIsHere { node, boot: old_record.boot });
         }
         // The state of the previous session decides whether the node may have lost records.
-        let has_kept_records = old_record.is_some_and(|old_record| {
+        let has_kept_data = old_record.is_some_and(|old_record| {
             let has_same_disk = old_record.token == token && old_record.reason != FenceReason::Disk;
             // `ended` is the session that the node has ended with a graceful shutdown, if any.
             let has_shut_down_cleanly = registration.ended == current_epoch;
@@ -81,7 +81,7 @@ impl Metadata {
         };
         self.state.nodes.insert(node, record);
         self.deltas.push(Delta::Node(node));
-        if !has_kept_records {
+        if !has_kept_data {
             // The node was fenced, so it is in no ISR, but it may still be eligible for election.
             for id in self.collect_partitions_of(node) {
                 let is_eligible =
@@ -115,8 +115,8 @@ impl Metadata {
         record.reason = reason;
         record.changed = index;
         self.deltas.push(Delta::Node(node));
-        let may_have_lost_records = reason == FenceReason::Disk;
-        self.remove_from_isrs(node, Why::Fenced(node), may_have_lost_records);
+        let may_have_lost_data = reason == FenceReason::Disk;
+        self.remove_from_isrs(node, Why::Fenced(node), may_have_lost_data);
         Ok(Outcome::Changed)
     }
 
@@ -168,8 +168,8 @@ impl Metadata {
         record.state = NodeState::ShuttingDown;
         record.changed = index;
         self.deltas.push(Delta::Node(node));
-        let may_have_lost_records = false;
-        self.remove_from_isrs(node, Why::ShuttingDown(node), may_have_lost_records);
+        let may_have_lost_data = false;
+        self.remove_from_isrs(node, Why::ShuttingDown(node), may_have_lost_data);
         Ok(Outcome::Changed)
     }
 
@@ -243,12 +243,12 @@ impl Metadata {
     }
 
     /// Removes a node from all ISRs. If it may have lost records, it is also no longer eligible for election.
-    fn remove_from_isrs(&mut self, node: NodeId, cause: Why, may_have_lost_records: bool) {
+    fn remove_from_isrs(&mut self, node: NodeId, cause: Why, may_have_lost_data: bool) {
         for id in self.collect_partitions_of(node) {
             let Some(partition) = self.partition(id) else { continue };
             let is_in_sync = partition.in_sync.contains(&node);
             let is_eligible = partition.eligible.contains(&node);
-            if may_have_lost_records && (is_in_sync || is_eligible) {
+            if may_have_lost_data && (is_in_sync || is_eligible) {
                 self.change_partition(id, cause, |partition| partition.mark_doubted(node));
             } else if is_in_sync {
                 self.change_partition(id, cause, |partition| {

@@ -56,7 +56,7 @@ struct IndexedMetadata {
 impl MetadataRules {
     /// Records that a process of `node` started. Its state may be older than before.
     pub fn on_start(&mut self, node: u64) {
-        self.epochs.retain(|(observer, _), _| *observer != node);
+        self.epochs.retain(|(checked_node, _), _| *checked_node != node);
         self.unchecked_changes.remove(&node);
         self.current_hashes.remove(&node);
     }

@@ -73,8 +73,8 @@ impl Scenario {
     }
 
     /// Generates the scenario for a seed, excluding the given kinds of faults.
-    pub fn draw_without(seed: u64, world: WorldKind, excluded_kinds: &BTreeSet<FaultKind>) -> Scenario {
-        Scenario::draw_sized(seed, world, None, excluded_kinds)
+    pub fn draw_without(seed: u64, world: WorldKind, excluded_faults: &BTreeSet<FaultKind>) -> Scenario {
+        Scenario::draw_sized(seed, world, None, excluded_faults)
     }
 
     /// Like [`Scenario::draw_without`], with a given number of nodes unless that is `None`.
@@ -88,18 +88,18 @@ impl Scenario {
         seed: u64,
         world: WorldKind,
         node_count: Option<u64>,
-        excluded_kinds: &BTreeSet<FaultKind>,
+        excluded_faults: &BTreeSet<FaultKind>,
     ) -> Scenario {
         assert!(
             node_count.is_none_or(|node_count| (1..=Scenario::nodes_max(world)).contains(&node_count)),
             "{node_count:?} nodes"
         );
         let (kind, variant) = Kind::of(seed, world);
-        let mut scenario = Scenario::draw_of_kind(seed, world, kind, variant, node_count, excluded_kinds);
+        let mut scenario = Scenario::draw_of_kind(seed, world, kind, variant, node_count, excluded_faults);
         if node_count.is_some_and(|node_count| node_count != scenario.shape.nodes) {
-            scenario = Scenario::draw_of_kind(seed, world, Kind::Short, variant, node_count, excluded_kinds);
+            scenario = Scenario::draw_of_kind(seed, world, Kind::Short, variant, node_count, excluded_faults);
         }
-        scenario.faults.retain(|window| !excluded_kinds.contains(&window.fault.kind()));
+        scenario.faults.retain(|window| !excluded_faults.contains(&window.fault.kind()));
         scenario
     }
 
@@ -116,11 +116,11 @@ impl Scenario {
         kind: Kind,
         variant: u64,
         node_count: Option<u64>,
-        excluded_kinds: &BTreeSet<FaultKind>,
+        excluded_faults: &BTreeSet<FaultKind>,
     ) -> Scenario {
-        let root_seed = scenario_seed(seed);
+        let seed_for_drawing = scenario_seed(seed);
         // Each name has only one stream, whose index is 0.
-        let stream = |name: &str| root_seed.stream(name, 0);
+        let stream = |name: &str| seed_for_drawing.stream(name, 0);
         let scale = Scale::draw(kind, &mut stream("scale"));
         let mut shape = Shape::draw(&mut stream("shape"), scale, node_count);
         shape.adapt_to(kind, variant, scale);
@@ -142,19 +142,31 @@ impl Scenario {
         } else {
             shape.lower_limits(&mut stream("limits"));
         }
-        let mut plan = faults::draw_plan(stream("fault plan"), world, &shape, excluded_kinds);
+        let mut fault_plan = faults::draw_plan(stream("fault plan"), world, &shape, excluded_faults);
         let rng = &mut stream("operation");
         match kind {
-            Kind::Operation => faults::add_operation(variant, rng, world, &mut shape, &mut plan),
-            Kind::Maintenance => faults::add_maintenance(variant, rng, world, &mut shape, &mut plan),
-            Kind::Everything => faults::add_combined_operations(rng, world, &mut shape, &mut plan),
+            Kind::Operation => faults::add_operation(variant, rng, world, &mut shape, &mut fault_plan),
+            Kind::Maintenance => faults::add_maintenance(variant, rng, world, &mut shape, &mut fault_plan),
+            Kind::Everything => faults::add_combined_operations(rng, world, &mut shape, &mut fault_plan),
             Kind::Short | Kind::Lasting | Kind::Graceful | Kind::Long | Kind::Redb | Kind::Large => {}
         }
         shape.draw_features(&mut stream("features"), kind, world);
-        faults::add_state_machine_faults(kind, &mut stream("state machine"), world, &mut shape, &mut plan);
-        faults::add_database(kind, &mut stream("database"), world, &mut shape, &mut plan);
-        faults::add_space_limits_and_fetches(kind, &mut stream("scarcity"), world, &mut shape, &mut plan);
-        faults::finish_plan(kind, root_seed, world, &mut shape, &mut plan);
+        faults::add_state_machine_faults(
+            kind,
+            &mut stream("state machine"),
+            world,
+            &mut shape,
+            &mut fault_plan,
+        );
+        faults::add_database(kind, &mut stream("database"), world, &mut shape, &mut fault_plan);
+        faults::add_space_limits_and_fetches(
+            kind,
+            &mut stream("scarcity"),
+            world,
+            &mut shape,
+            &mut fault_plan,
+        );
+        faults::finish_plan(kind, seed_for_drawing, world, &mut shape, &mut fault_plan);
         // An *embedder* is an application that embeds a node, uses that node's client, and shuts it down under load.
         shape.has_embedder = match shape.trial {
             Some(Trial::Graceful) => true,
@@ -163,9 +175,9 @@ impl Scenario {
             None => !shape.is_large() && stream("embedder").chance(1, 8),
         };
         if shape.lease_reads {
-            limit_clock_faults(&mut plan);
+            limit_clock_faults(&mut fault_plan);
         }
-        Scenario { format: SCENARIO_FORMAT, seed, world, shape, faults: plan }
+        Scenario { format: SCENARIO_FORMAT, seed, world, shape, faults: fault_plan }
     }
 
     /// Creates a scenario for the pure world from `tape`, the input of a fuzzer.
@@ -178,12 +190,12 @@ impl Scenario {
         let (shape_bytes, fault_bytes) = remaining_bytes.split_at(remaining_bytes.len().min(16));
         // The seed is big-endian, and may have fewer than two bytes.
         let seed = seed_bytes.iter().fold(0, |value, byte| (value << 8) | u64::from(*byte));
-        let root_seed = scenario_seed(seed);
+        let seed_for_drawing = scenario_seed(seed);
         // A stream `behind` some bytes takes its first draws from them, and is random after that.
-        let mut shape = Shape::draw_for_fuzzer(&mut root_seed.stream("shape", 0).behind(shape_bytes));
-        shape.lower_limits(&mut root_seed.stream("limits", 0));
+        let mut shape = Shape::draw_for_fuzzer(&mut seed_for_drawing.stream("shape", 0).behind(shape_bytes));
+        shape.lower_limits(&mut seed_for_drawing.stream("limits", 0));
         let faults =
-            faults::draw_plan_from_tape(root_seed.stream("fault plan", 0).behind(fault_bytes), &shape);
+            faults::draw_plan_from_tape(seed_for_drawing.stream("fault plan", 0).behind(fault_bytes), &shape);
         Scenario { format: SCENARIO_FORMAT, seed, world: WorldKind::Pure, shape, faults }
     }
 
@@ -315,22 +327,22 @@ impl Scenario {
             if let Some(node) = unknown_node {
                 return invalid(format!("fault {} names node {node}, which is not there", window.id));
             }
-            let kind = window.fault.kind();
-            if !kind.fits(self.world, shape) {
-                return invalid(format!("fault {}: this world or store has no {kind}", window.id));
+            let fault_kind = window.fault.kind();
+            if !fault_kind.fits(self.world, shape) {
+                return invalid(format!("fault {}: this world or store has no {fault_kind}", window.id));
             }
             if window.ends > TIME_MAX_MS || window.id > FAULT_ID_MAX || !window.fault.has_valid_parameters() {
                 return invalid(format!("fault {} has a number that is out of its range", window.id));
             }
-            if shape.trial == Some(Trial::Graceful) && !kind.is_graceful() {
-                return invalid(format!("fault {}: a graceful trial has no {kind}", window.id));
+            if shape.trial == Some(Trial::Graceful) && !fault_kind.is_graceful() {
+                return invalid(format!("fault {}: a graceful trial has no {fault_kind}", window.id));
             }
             if shape.lease_reads && !is_safe_for_read_leases(&window.fault) {
                 return invalid(format!("fault {}: leases for reads need a steadier clock", window.id));
             }
             let removed_member_count = if let Fault::JointRemoval { nodes } = &window.fault {
                 nodes.len()
-            } else if kind == FaultKind::ScaleDown {
+            } else if fault_kind == FaultKind::ScaleDown {
                 1
             } else {
                 0
@@ -417,13 +429,13 @@ mod tests {
     #[test]
     fn some_seeds_use_lease_reads_and_steady_clocks() {
         let scenarios: Vec<Scenario> = (0..100).map(|seed| Scenario::draw(seed, WorldKind::Pure)).collect();
-        let (with, excluded_kinds): (Vec<Scenario>, Vec<Scenario>) =
+        let (with_leases, without_leases): (Vec<Scenario>, Vec<Scenario>) =
             scenarios.into_iter().partition(|scenario| scenario.shape.lease_reads);
-        assert!((15..50).contains(&with.len()), "{} of 100", with.len());
+        assert!((15..50).contains(&with_leases.len()), "{} of 100", with_leases.len());
         let is_safe =
             |scenario: &Scenario| scenario.faults.iter().all(|window| is_safe_for_read_leases(&window.fault));
-        assert!(with.iter().all(is_safe));
-        let unsafe_one = excluded_kinds.into_iter().find(|scenario| !is_safe(scenario));
+        assert!(with_leases.iter().all(is_safe));
+        let unsafe_one = without_leases.into_iter().find(|scenario| !is_safe(scenario));
         let mut scenario = unsafe_one.expect("other clocks jump and drift");
         scenario.shape.lease_reads = true;
         assert!(Scenario::parse(&scenario.to_text()).unwrap_err().to_string().contains("steadier clock"));

@@ -129,7 +129,7 @@ fn write_authority(directory: &Path) {
 /// Writes credentials over an existing key file, and checks its mode.
 fn overwrite_credentials(
     rng: &mut Stream,
-    credentials: &Credentials,
+    new_credentials: &Credentials,
     certificate_path: &Path,
     key_path: &Path,
 ) {
@@ -138,7 +138,7 @@ fn overwrite_credentials(
         *pick(rng, &[("", 0o600), ("", 0o644), ("key", 0o640), ("key", 0o644)]);
     fs::write(key_path, previous_content).expect("a writable directory");
     fs::set_permissions(key_path, fs::Permissions::from_mode(previous_mode)).expect("its own file");
-    credentials.write(certificate_path, key_path).expect("a writable directory");
+    new_credentials.write(certificate_path, key_path).expect("a writable directory");
     let actual_mode = key_path.metadata().expect("a file that was written").mode() & 0o777;
     let expected_mode = if previous_content.is_empty() { PRIVATE_MODE } else { previous_mode };
     assert_eq!(actual_mode, expected_mode, "the mode of a key");

@@ -84,8 +84,8 @@ impl Snapshot {
         let Partition { replicas, in_sync, eligible, doubted, .. } = partition;
         let is_active =
             |node| self.nodes.get(node).is_some_and(|node_record| node_record.state == NodeState::Active);
-        let status_lists = [&in_sync[..], eligible, doubted];
-        let listed_nodes = status_lists.concat();
+        let replica_lists = [&in_sync[..], eligible, doubted];
+        let listed_nodes = replica_lists.concat();
         let has_valid_leader = match partition.leader {
             Some(leader) => in_sync.contains(&leader),
             // An active replica in either list would have been elected.
@@ -93,7 +93,7 @@ impl Snapshot {
         };
         let has_valid_replicas =
             is_replica_set(replicas) && replicas.iter().all(|node| self.nodes.contains_key(node));
-        let are_lists_sorted = status_lists.iter().all(|nodes| nodes.is_sorted());
+        let are_lists_sorted = replica_lists.iter().all(|nodes| nodes.is_sorted());
         let lists_only_replicas = listed_nodes.iter().all(|node| replicas.contains(node));
         let lists_no_node_twice = BTreeSet::from_iter(&listed_nodes).len() == listed_nodes.len();
         let has_valid_lists = are_lists_sorted && lists_only_replicas && lists_no_node_twice;

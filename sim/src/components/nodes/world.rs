@@ -91,15 +91,15 @@ impl World {
         let application = Application::new(self.settings.behavior, self.checker.applied_commands.clone());
         self.checker.forget_process(node);
         self.start_count += 1;
-        let durable = self.disk_mut(node).recover().expect("memory does not fail");
-        let machine = NodeMachine::start(
+        let durable_state = self.disk_mut(node).recover().expect("memory does not fail");
+        let node_machine = NodeMachine::start(
             config,
             Seed::new(self.start_count),
-            durable,
+            durable_state,
             application,
             self.processes.now,
         )?;
-        self.processes.start(node, machine);
+        self.processes.start(node, node_machine);
         self.backlogs.insert(node, Backlog::default());
         self.drain(node);
         Ok(())
@@ -208,10 +208,10 @@ impl Driver for World {
 
     /// Returns the next output of a node. If there is none, checks the node's invariants.
     fn poll(&mut self, node: NodeId) -> Option<NodeOutput> {
-        let machine = &mut self.processes.process_mut(node).machine;
-        let output = machine.poll();
+        let node_machine = &mut self.processes.process_mut(node).machine;
+        let output = node_machine.poll();
         if output.is_none() {
-            machine.assert_invariants();
+            node_machine.assert_invariants();
         }
         output
     }
@@ -230,8 +230,8 @@ impl Driver for World {
                 }
                 self.checker.check_message(node, &message.into());
             }
-            NodeOutput::Dial(name) => {
-                if let Some(peer) = recipient(&Peer::Address(name)) {
+            NodeOutput::Dial(address) => {
+                if let Some(peer) = recipient(&Peer::Address(address)) {
                     self.processes.handle(node, link_up_input(peer));
                 }
             }

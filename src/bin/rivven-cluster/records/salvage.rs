@@ -44,7 +44,7 @@ pub struct SalvageOptions {
 type SalvagedStore = Salvage<ReadOnly<SystemFolder>>;
 
 pub fn salvage(options: &SalvageOptions) -> Result<(), Failure> {
-    let (data_dir, owner) = options.data_dir.path_and_owner()?;
+    let (data_dir, store_owner) = options.data_dir.path_and_owner()?;
     // `look` opens the directory read-only.
     let folder = SystemFolder::look(&data_dir)?;
     let latest_quarantine = folder.list()?.iter().filter_map(|file_name| quarantine_number(file_name)).max();
@@ -56,7 +56,7 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), Failure> {
         // The live files have no prefix.
         (None, _) => String::new(),
     };
-    let mut store = Salvage::read(folder, &owner, &file_prefix)?;
+    let mut store = Salvage::read(folder, &store_owner, &file_prefix)?;
     let metadata = read_metadata(&mut store).unwrap_or_else(|failure| {
         eprintln!("showing topic IDs instead of names: {failure}");
         Metadata::default()
@@ -84,7 +84,7 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), Failure> {
         println!("{}/{}: {}", topic_name_of(id), id.number, describe_log(log));
     }
     if let Some(backup_path) = &options.out {
-        let backup_summary = backup::write_file(&mut store, &owner, backup_path)?;
+        let backup_summary = backup::write_file(&mut store, &store_owner, backup_path)?;
         println!(
             "saved the state up to index {}, and {} bytes of records",
             backup_summary.last, backup_summary.record_bytes

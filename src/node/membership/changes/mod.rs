@@ -544,7 +544,7 @@ impl MemberTracker {
     pub(in crate::node) fn members(&self, cx: &Context) -> Option<Members> {
         let raft = cx.raft.as_ref()?;
         let membership = raft.membership();
-        let all_progress = raft.progress();
+        let raft_progress = raft.progress();
         let status_of = |node: NodeId| MemberStatus {
             node,
             // The role of the member. An outgoing voter votes only until the joint configuration ends.
@@ -556,7 +556,7 @@ impl MemberTracker {
                 api::Part::Learner
             },
             address: cx.address_of(node),
-            matched: all_progress
+            matched: raft_progress
                 .iter()
                 .find(|progress| progress.node == node)
                 .map(|progress| progress.matched),

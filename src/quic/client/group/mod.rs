@@ -315,10 +315,10 @@ impl GroupConsumer {
         self.commit_up_to(Some(offset), changes).await
     }
 
-    /// Commits the last returned records before `before_offset`, or all of them if it is `None`.
+    /// Commits the last returned records before `commit_end_offset`, or all of them if it is `None`.
     async fn commit_up_to(
         &mut self,
-        before_offset: Option<Offset>,
+        commit_end_offset: Option<Offset>,
         changes: Transaction,
     ) -> Result<Transacted, GroupFailure> {
         // The commit adds a condition and an operation of its own. `then` and `otherwise` are the two branches of operations.
@@ -347,7 +347,7 @@ impl GroupConsumer {
             }
             state.commit_result = None;
             let changes = core::mem::take(&mut prefixed_changes);
-            match before_offset {
+            match commit_end_offset {
                 Some(offset) => group.commit_before(shared.now(), offset, changes),
                 None => group.handle(shared.now(), GroupInput::Commit(changes)),
             }
@@ -356,7 +356,7 @@ impl GroupConsumer {
         };
         shared.wait_for(try_begin_commit).await?;
         let transacted = shared.wait_for(|state| take_if_set(&mut state.commit_result)).await?;
-        let leaves_unfinished_records = match (before_offset, self.unfinished_end_offset) {
+        let leaves_unfinished_records = match (commit_end_offset, self.unfinished_end_offset) {
             (Some(offset), Some(end_offset)) => offset < end_offset,
             (None, _) | (_, None) => false,
         };

@@ -1,6 +1,6 @@
 //! The fault `decay`: bit rot in the records and snapshots of several running nodes, which their scrubs find and repair.
 //!
-//! `node` is the number of a host. It differs from the node ID, which the roster has, once a new node has joined on that host.
+//! `host_number` is the number of a host. It differs from the node ID, which the roster has, once a new node has joined on that host.
 
 use std::collections::BTreeSet;
 
@@ -67,28 +67,28 @@ impl<A: Application> World<A> {
         let rng = self.choices.stream(Draw::Fault, fault_id);
         let next_step_delay = rng.between(20, 150) * MILLISECOND;
         self.queue.push(self.now + next_step_delay, Event::FaultStep { fault_index });
-        let node = rng.between(1, self.scenario.shape.nodes + 1);
+        let host_number = rng.between(1, self.scenario.shape.nodes + 1);
         let damage = DamageChoice(rng.draw());
         let should_restart = rng.chance(1, 4);
         if damage.hits_snapshot() {
-            return self.damage_snapshot(node, fault_id);
+            return self.damage_snapshot(host_number, fault_id);
         }
-        if self.host(node).process.is_none() {
+        if self.host(host_number).process.is_none() {
             return;
         }
-        let has_damaged_batch = self.damage_batch(node, damage);
-        if !has_damaged_batch {
+        let did_damage = self.damage_batch(host_number, damage);
+        if !did_damage {
             return;
         }
         self.effects.record(fault_id, FaultKind::Decay);
-        self.checkers.on_records_corrupted(self.roster.id(node));
+        self.checkers.on_records_corrupted(self.roster.id(host_number));
         if should_restart {
-            self.kill_process(node);
+            self.kill_process(host_number);
             if damage.loses_checkpoint() {
                 // A checkpoint is only a cache. Without it, the start reads the damaged segment.
-                self.host(node).disk.delete_checkpoint();
+                self.host(host_number).disk.delete_checkpoint();
             }
-            self.schedule_start(node, RESTART_DELAY_MILLIS);
+            self.schedule_start(host_number, RESTART_DELAY_MILLIS);
         }
     }
 
@@ -98,44 +98,45 @@ impl<A: Application> World<A> {
             return;
         };
         let fault_id = window.id;
-        for node in 1..=self.scenario.shape.nodes {
-            if !self.host(node).has_decayed_after_workload {
-                self.host(node).has_decayed_after_workload = true;
-                self.damage_snapshot(node, fault_id);
+        for host_number in 1..=self.scenario.shape.nodes {
+            if !self.host(host_number).has_decayed_after_workload {
+                self.host(host_number).has_decayed_after_workload = true;
+                self.damage_snapshot(host_number, fault_id);
             }
         }
     }
 
     /// Damages the snapshot of a running node, even if the snapshots of all other nodes are damaged, too.
-    fn damage_snapshot(&mut self, node: u64, fault_id: u64) {
+    fn damage_snapshot(&mut self, host_number: u64, fault_id: u64) {
         let random_offset = to_usize(self.choices.stream(Draw::Fault, fault_id).below(SNAPSHOT_OFFSET_BOUND));
-        if self.host(node).process.is_none() {
+        if self.host(host_number).process.is_none() {
             return;
         }
-        let has_damaged_snapshot = self.host(node).disk.damage_snapshot(random_offset);
-        if has_damaged_snapshot {
+        let did_damage = self.host(host_number).disk.damage_snapshot(random_offset);
+        if did_damage {
             self.effects.record(fault_id, FaultKind::Decay);
-            self.checkers.on_records_corrupted(self.roster.id(node));
+            self.checkers.on_records_corrupted(self.roster.id(host_number));
         }
     }
 
     /// Damages a batch, or the header of its write, unless too few intact copies would be left. Returns whether it has
     /// done any damage.
-    fn damage_batch(&mut self, node: u64, damage: DamageChoice) -> bool {
-        let candidates = self.host(node).disk.inventory().map(Inventory::intact_batches).unwrap_or_default();
+    fn damage_batch(&mut self, host_number: u64, damage: DamageChoice) -> bool {
+        let candidates =
+            self.host(host_number).disk.inventory().map(Inventory::intact_batches).unwrap_or_default();
         let Some(chosen_batch) = damage.choose_batch(&candidates) else { return false };
-        let owner = store_owner(self.configured_id(node));
+        let owner = store_owner(self.configured_id(host_number));
         let mut intact_on_other_hosts = Vec::new();
-        for (other_node, host) in (1..).zip(&self.hosts) {
-            if other_node != node
+        for (other_host_number, host) in (1..).zip(&self.hosts) {
+            if other_host_number != host_number
                 && let Some(inventory) = host.disk.inventory()
             {
                 intact_on_other_hosts.push(inventory.intact_batches());
             }
         }
         let copies_min = self.copies_to_keep();
-        self.host(node).disk.run_deferred_write();
-        let Some(disk) = self.host(node).disk.production_disk() else { return false };
+        self.host(host_number).disk.run_deferred_write();
+        let Some(disk) = self.host(host_number).disk.production_disk() else { return false };
         let Some(plan) = disk.plan_decay(&owner, chosen_batch, damage.hits_header()) else { return false };
         let intact_copy_count =
             |batch: &BatchId| intact_on_other_hosts.iter().filter(|batches| batches.contains(batch)).count();
@@ -159,29 +160,29 @@ impl<A: Application> World<A> {
     }
 
     /// Raises the rate of the scrub of a node that has started, if records decay in this run.
-    pub(super) fn speed_up_scrub(&mut self, node: u64) {
+    pub(super) fn speed_up_scrub(&mut self, host_number: u64) {
         if self.scenario.faults.iter().any(|window| window.fault == Fault::Decay) {
             let request = Request::scrub_rate(SCRUB_BYTES_PER_SECOND);
             // No client has the default request ID, so the reply is dropped.
             self.pass_input(
-                node,
+                host_number,
                 Input::Request { id: RequestId::default(), from: Caller::Operator, request },
             );
         }
     }
 
     /// Records the result of a scrub or repair task, and restores the batches that no host could repair.
-    pub(super) fn on_upkeep_done(&mut self, node: u64, task: &Upkeep, result: &UpkeepResult) {
+    pub(super) fn on_upkeep_done(&mut self, host_number: u64, task: &Upkeep, result: &UpkeepResult) {
         if matches!(result, UpkeepResult::Scrubbed(scrub) if !scrub.damaged.is_empty()) {
             reachable!(self.coverage, ScrubFoundDamage);
         }
-        if self.host(node).disk.has_replaced_segment() {
+        if self.host(host_number).disk.has_replaced_segment() {
             reachable!(self.coverage, SegmentReplaced);
         }
-        let owner = store_owner(self.configured_id(node));
-        self.host(node).disk.record_upkeep(&owner, task, result);
-        for repair_task in self.repairs_of_lost_batches(node) {
-            let disk = &mut self.host(node).disk;
+        let owner = store_owner(self.configured_id(host_number));
+        self.host(host_number).disk.record_upkeep(&owner, task, result);
+        for repair_task in self.repairs_of_lost_batches(host_number) {
+            let disk = &mut self.host(host_number).disk;
             let repair_result = disk.undo_decay(&repair_task);
             disk.record_upkeep(&owner, &repair_task, &repair_result);
         }
@@ -190,8 +191,8 @@ impl<A: Application> World<A> {
     /// Returns the tasks that undo the decay of batches which no host has intact any more.
     ///
     /// The fault leaves a copy of each batch, but the operator may then reduce a partition to its damaged replicas.
-    fn repairs_of_lost_batches(&self, node: u64) -> Vec<Upkeep> {
-        let Some(inventory) = self.hosts[index_of(node)].disk.inventory() else { return Vec::new() };
+    fn repairs_of_lost_batches(&self, host_number: u64) -> Vec<Upkeep> {
+        let Some(inventory) = self.hosts[index_of(host_number)].disk.inventory() else { return Vec::new() };
         if !inventory.has_decayed() {
             return Vec::new();
         }
@@ -202,12 +203,12 @@ impl<A: Application> World<A> {
             .flat_map(Inventory::intact_batches)
             .collect();
         let mut repair_tasks = Vec::new();
-        for id in inventory.lost_batches() {
-            if !intact_batches.contains(&id)
-                && let Some(original) = inventory.original_batches.get(&id)
+        for batch in inventory.lost_batches() {
+            if !intact_batches.contains(&batch)
+                && let Some(original) = inventory.original_batches.get(&batch)
             {
                 repair_tasks
-                    .push(Upkeep::Repair { partition: id.partition, batches: vec![original.clone()] });
+                    .push(Upkeep::Repair { partition: batch.partition, batches: vec![original.clone()] });
             }
         }
         repair_tasks
@@ -217,23 +218,23 @@ impl<A: Application> World<A> {
     /// batches that are all intact on others of these nodes.
     pub(super) fn describe_unrepaired_store(&self, node_ids: &BTreeSet<u64>) -> Option<String> {
         let mut inventories = Vec::new();
-        for (node, host) in (1..).zip(&self.hosts) {
-            let id = self.roster.id(node);
-            if !node_ids.contains(&id) {
+        for (host_number, host) in (1..).zip(&self.hosts) {
+            let node_id = self.roster.id(host_number);
+            if !node_ids.contains(&node_id) {
                 continue;
             }
             if host.disk.has_damaged_snapshot() {
                 return Some(format!(
-                    "the snapshot of node {id} is still damaged, so it could not start again"
+                    "the snapshot of node {node_id} is still damaged, so it could not start again"
                 ));
             }
             if let Some(inventory) = host.disk.inventory() {
-                inventories.push((id, inventory));
+                inventories.push((node_id, inventory));
             }
         }
-        for &(id, inventory) in &inventories {
+        for &(node_id, inventory) in &inventories {
             // A node whose disk another fault has damaged need not recover.
-            if !inventory.has_decayed() || self.checkers.is_damaged(id) {
+            if !inventory.has_decayed() || self.checkers.is_damaged(node_id) {
                 continue;
             }
             let intact_batches: BTreeSet<_> =
@@ -242,7 +243,7 @@ impl<A: Application> World<A> {
                 let lost_batches: Vec<_> =
                     inventory.lost_batches().map(|batch| (batch.partition, batch.first_offset)).collect();
                 return Some(format!(
-                    "the store of node {id} is still damaged, and has lost {lost_batches:?}"
+                    "the store of node {node_id} is still damaged, and has lost {lost_batches:?}"
                 ));
             }
         }
