@@ -139,7 +139,7 @@ pub const INDEXES: u16 = 5;
 pub const ACCESS_CONTROL: u16 = 5;
 /// Lowest feature level with exchanges, which are requests for many partitions at once, and with opaque batches.
 pub const EXCHANGES: u16 = 5;
-/// All nodes hash their states at the same entry, however large they are.
+/// All nodes hash their states at the same log entry, however large the states are.
 pub(crate) const STATE_AUDITS: u16 = 5;
 /// The leader appends the cluster time to the log, so that queries on its followers can read it.
 pub(crate) const TIME_ANNOUNCEMENTS: u16 = 5;
@@ -161,7 +161,7 @@ pub const ACCESS_CHANGES: u16 = 6;
 /// Lowest feature level at which a batch fences the earlier ones of its producer, and exchanges have the variants of `Question`
 /// that follow `Delete`.
 pub const FENCING: u16 = 6;
-/// A replica remembers the producers of deleted batches.
+/// A replica remembers the producers of deleted batches, so that deduplication survives a deletion.
 pub(crate) const TOMBSTONES: u16 = 6;
 /// The cluster has a lineage, which distinguishes it from its own recoveries and restores.
 pub(crate) const LINEAGE: u16 = 6;
@@ -169,7 +169,8 @@ pub(crate) const LINEAGE: u16 = 6;
 pub(crate) const SESSION_QUOTAS: u16 = 6;
 /// A session without an owner gets one at its next renewal.
 pub(crate) const SESSION_ADOPTION: u16 = 6;
-/// A transaction that scans at a past index also undoes the changes that the history retains of a partly compacted log entry.
+/// A scan at a past index in a transaction undoes all later changes that the history retains, even if compaction has dropped
+/// other changes of the same log entry.
 pub(crate) const EXACT_SCANS: u16 = 6;
 /// All nodes understand a request for a state transfer that names a `CopyMethod`.
 pub(crate) const COPY_METHODS: u16 = 6;
@@ -180,7 +181,7 @@ pub(crate) const HASH_ENCODING: u16 = 6;
 
 // Level 7
 
-/// The hash of a state has a part that ignores order.
+/// The hash of a state has a part that does not depend on the order of the content.
 pub(crate) const CONTENT_HASH: u16 = 7;
 /// A grant can allow a client only to produce.
 pub(crate) const PRODUCE_GRANTS: u16 = 7;

@@ -123,7 +123,8 @@ impl NodeFolder {
             let reserved_names =
                 [CONFIG_FILE, DATA_DIR, "ca.pem", "node.pem", "node.key", "operator.key", "client.key"];
             // A reserved name may only be an empty directory, because the data directory may be a mount point.
-            let is_taken = |name: &&str| path.join(name).exists() && !lacks_store(&path.join(name));
+            let is_empty_dir = |name: &str| lacks_store(&path.join(name));
+            let is_taken = |name: &&str| path.join(name).exists() && !is_empty_dir(name);
             if let Some(name) = reserved_names.into_iter().find(is_taken) {
                 return Err(folder.occupied_error(format!(
                     "contains other files, such as {name}: use an empty directory"
@@ -233,10 +234,11 @@ impl NodeFolder {
         let authority = Authority::read(&authority_dir)?;
         let config_text = self.render_first_config(node, address, options)?;
         if !self.file().exists() {
-            // A key may be left from a former node, whose ID is unknown without its file. The new key does not exist yet.
-            let new_key = "";
+            // A key may be left from a former node, whose ID is unknown without its file. The new key does not exist yet, so
+            // any key in the directory is archived.
+            let no_new_key = "";
             let former_node = None;
-            self.archive_former_files(new_key, former_node).map_err(|error| self.io_error(error))?;
+            self.archive_former_files(no_new_key, former_node).map_err(|error| self.io_error(error))?;
         }
         for (file_stem, caller) in
             [("node", Caller::Node(node)), ("operator", Caller::Operator), ("client", Caller::Client)]
@@ -245,6 +247,7 @@ impl NodeFolder {
         }
         let token = self.create_first_token(cluster, &authority).map_err(|error| self.io_error(error))?;
         self.mark_and_copy_ca(&authority_dir.join("ca.pem")).map_err(|error| self.io_error(error))?;
+        // `claim` locks the data directory, for the duration of this statement.
         write_founding_record(&SystemFolder::claim(&data_dir)?, &Owner { cluster: cluster.clone(), node })?;
         self.finish_setup(&locked_folder, &config_text, &data_dir).map_err(|error| self.io_error(error))?;
         Ok(token)
@@ -303,7 +306,8 @@ impl NodeFolder {
         }
         // A CA that is missing or unreadable counts as unused.
         let certificate = fs::read(self.path.join(AUTHORITY_DIR).join("ca.pem")).unwrap_or_default();
-        let is_ca_used = FOUNDED_COMMENT.is_in(&super::text::decode(&certificate).unwrap_or_default());
+        let certificate_text = super::text::decode(&certificate).unwrap_or_default();
+        let is_ca_used = FOUNDED_COMMENT.is_in(&certificate_text);
         if is_ca_used && !is_repeated_init && !self.reuses_authority {
             return Err(self.occupied_error(format!(
                 "has the CA of an existing cluster in {AUTHORITY_DIR}: use `join` to add this host to that cluster, or `restore` for \
@@ -389,9 +393,11 @@ impl NodeFolder {
     ) -> io::Result<()> {
         self.write(CONFIG_FILE, ENROLLED_COMMENT.append_to_text(config_text))?;
         if let Ok(node_file) = NodeFile::read(&self.file()) {
+            // A cached cluster ID and generation are those of a former node.
             node_file.forget_lineage();
         }
         fs::create_dir_all(data_dir)?;
+        // A second marker in the data directory shows later whether that directory was lost.
         fs::File::create(data_dir.join(MARKER_FILE))?.sync_all()?;
         sync(data_dir)?;
         locked_folder.sync()?;

@@ -88,6 +88,7 @@ pub(super) fn read(
     Ok(PartitioningSettings { node, virtual_nodes, replication_factor, min_in_sync })
 }
 
+/// Reads the settings for all replicas of a node (`replicas::Settings`), which contain those of each one (`replica::Settings`).
 fn read_replication_settings(section: &Section) -> Result<replicas::Settings, ConfigError> {
     let defaults = replicas::Settings::default();
     let lag_max_ms = read_positive("replica_lag_max_ms", section.replica_lag_max_ms.as_ref())?;
@@ -99,24 +100,24 @@ fn read_replication_settings(section: &Section) -> Result<replicas::Settings, Co
 }
 
 fn read_controller_settings(section: &Section) -> Result<controller::Settings, ConfigError> {
-    let default = controller::Settings::default();
+    let defaults = controller::Settings::default();
     let duration_or = |configured_ms: &Option<Spanned<u64>>, default: Duration| {
         configured_ms.as_ref().map_or(default, |millis| Duration::from_millis(millis.value))
     };
     let replace_after_s = section.replace_after_s.as_ref();
     let move_limits = MoveLimits {
         per_node: read_positive("moves_per_node", section.moves_per_node.as_ref())?
-            .unwrap_or(default.limits.per_node),
-        total: read_positive("moves_total", section.moves_total.as_ref())?.unwrap_or(default.limits.total),
+            .unwrap_or(defaults.limits.per_node),
+        total: read_positive("moves_total", section.moves_total.as_ref())?.unwrap_or(defaults.limits.total),
     };
     let settings = controller::Settings {
-        fence_delay: duration_or(&section.fence_delay_ms, default.fence_delay),
-        silence_max: duration_or(&section.silence_max_ms, default.silence_max),
-        unfence_hold: duration_or(&section.unfence_hold_ms, default.unfence_hold),
+        fence_delay: duration_or(&section.fence_delay_ms, defaults.fence_delay),
+        silence_max: duration_or(&section.silence_max_ms, defaults.silence_max),
+        unfence_hold: duration_or(&section.unfence_hold_ms, defaults.unfence_hold),
         replace_after: replace_after_s
-            .map_or(default.replace_after, |seconds| Duration::from_secs(seconds.value)),
+            .map_or(defaults.replace_after, |seconds| Duration::from_secs(seconds.value)),
         limits: move_limits,
-        ..default
+        ..defaults
     };
     settings.validate().map_err(|error| to_config_error(section, &error))?;
     Ok(settings)
@@ -127,7 +128,7 @@ fn to_config_error(section: &Section, error: &SettingsError) -> ConfigError {
     let fence_delay = section.fence_delay_ms.as_ref();
     let silence_max = section.silence_max_ms.as_ref();
     // The invalid key may be missing from the file and have its default. The error then has the line of the other key.
-    let (key, configured) = match error {
+    let (key, value_to_cite) = match error {
         // `silence_max` is shorter than the fence delay.
         SettingsError::TooStrict { .. } => ("silence_max_ms", silence_max.or(fence_delay)),
         // The fence delay is shorter than two heartbeat intervals. A file cannot cause the other three errors.
@@ -136,7 +137,7 @@ fn to_config_error(section: &Section, error: &SettingsError) -> ConfigError {
         | SettingsError::Weightless
         | SettingsError::NoMoves => ("fence_delay_ms", fence_delay.or(silence_max)),
     };
-    let line = configured.and_then(line_of_value);
+    let line = value_to_cite.and_then(line_of_value);
     ConfigError { key: format!("cluster.partitioning.{key}"), line, problem: error.to_string() }
 }
 

@@ -59,7 +59,7 @@ impl Contact {
         !table.entry(index).state.is_live()
     }
 
-    /// Checks that this address is the one in the record of `member`.
+    /// Checks that the member that answered here advertises this address in the member table.
     fn is_advertised(&self, table: &Table) -> bool {
         let Some(index) = self.member_index(table) else { return false };
         is_same_address(table.address(index), self.address)
@@ -82,7 +82,8 @@ impl Seed {
     }
 
     pub(super) fn is_lookup_due(&self, now: Instant) -> bool {
-        self.may_resolve_to_new_addresses() && self.requested_at.is_none_or(|at| now >= at + RESOLVE_INTERVAL)
+        self.may_resolve_to_new_addresses()
+            && self.requested_at.is_none_or(|requested_at| now >= requested_at + RESOLVE_INTERVAL)
     }
 
     /// Records that a lookup begins, and returns the name to resolve.
@@ -105,10 +106,10 @@ impl Seed {
         addresses.retain(|address| !is_same_address(*address, own_address));
         let previous_contacts = self.contacts.take().unwrap_or_default();
         let to_contact = |address| {
-            let still_valid = previous_contacts
+            let advertised_contact = previous_contacts
                 .iter()
                 .find(|previous| previous.address == address && previous.is_advertised(table));
-            still_valid.copied().unwrap_or(Contact { address, member: None })
+            advertised_contact.copied().unwrap_or(Contact { address, member: None })
         };
         self.contacts = Some(sample(addresses, ADDRESSES_MAX, rng).into_iter().map(to_contact).collect());
     }
@@ -125,13 +126,18 @@ impl Seed {
 
     /// Checks whether the seed has an address at which no live member is known.
     pub(super) fn has_lost_address(&self, table: &Table) -> bool {
-        self.contacts.iter().flatten().any(|contact| contact.is_lost(table))
+        self.resolved_contacts().iter().any(|contact| contact.is_lost(table))
     }
 
     /// Returns up to [`CONTACTED_AT_ONCE_MAX`] random addresses at which no live member is known.
     pub(super) fn sample_lost_addresses(&self, table: &Table, rng: &mut Stream) -> Vec<SocketAddr> {
-        let lost_contacts = self.contacts.iter().flatten().filter(|contact| contact.is_lost(table));
+        let lost_contacts = self.resolved_contacts().iter().filter(|contact| contact.is_lost(table));
         sample(lost_contacts.map(|contact| contact.address).collect(), CONTACTED_AT_ONCE_MAX, rng)
+    }
+
+    /// Returns the contacts from the last successful lookup, or none before the first.
+    fn resolved_contacts(&self) -> &[Contact] {
+        self.contacts.as_deref().unwrap_or_default()
     }
 }
 
@@ -142,8 +148,8 @@ fn sample(mut addresses: Vec<SocketAddr>, count_max: usize, rng: &mut Stream) ->
     if addresses.len() > count_max {
         // A partial Fisher-Yates shuffle.
         for position in 0..count_max {
-            let offset = random_position(rng, addresses.len() - position);
-            addresses.swap(position, position + offset);
+            let chosen_position = position + random_position(rng, addresses.len() - position);
+            addresses.swap(position, chosen_position);
         }
         addresses.truncate(count_max);
     }

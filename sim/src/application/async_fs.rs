@@ -131,8 +131,8 @@ pub struct OpenOptions(fs::OpenOptions);
 macro_rules! setters {
     ($($name:ident),*) => {$(
         #[doc = concat!("See [`fs::OpenOptions::", stringify!($name), "`].")]
-        pub fn $name(&mut self, $name: bool) -> &mut OpenOptions {
-            self.0.$name($name);
+        pub fn $name(&mut self, is_enabled: bool) -> &mut OpenOptions {
+            self.0.$name(is_enabled);
             self
         }
     )*};

@@ -49,11 +49,12 @@ impl<T: Serialize> Serialize for ProjectedMap<'_, T> {
 }
 
 impl KeyValue {
-    /// Returns a lower bound for the length of a snapshot.
+    /// Returns a lower bound for the length of a snapshot. `live_bytes` is the total length of the keys and values.
     pub(super) fn snapshot_bytes_min(&self) -> usize {
         self.live_bytes + self.entries.len() * ENTRY_OVERHEAD_BYTES_MIN + self.history_bytes()
     }
 
+    /// Returns the size of the history of changes. It is empty before the first transaction.
     fn history_bytes(&self) -> usize {
         self.transaction_state.as_ref().map_or(0, |state| state.history.bytes())
     }
@@ -63,9 +64,9 @@ impl KeyValue {
         let entries_bytes = self.live_bytes + self.entries.len() * ENTRY_OVERHEAD_BYTES;
         buffer.reserve(HISTORY_FORMAT_PREFIX.len() + entries_bytes + self.history_bytes());
         match (&self.transaction_state, &self.last_changes) {
-            (optional_state, Some(last_changes)) => {
+            (transaction_state, Some(last_changes)) => {
                 buffer.extend_from_slice(&KEY_VERSIONS_FORMAT_PREFIX);
-                codec::encode_into(&(&self.entries, optional_state, last_changes), buffer);
+                codec::encode_into(&(&self.entries, transaction_state, last_changes), buffer);
             }
             (Some(transaction_state), None) => {
                 buffer.extend_from_slice(&HISTORY_FORMAT_PREFIX);

@@ -176,6 +176,7 @@ pub struct Group {
     owned: SortedMap<u32, OwnedPartition>,
     /// For each revoked partition, which is no longer read, the deadline for the application to finish its records.
     revocation_deadlines: SortedMap<u32, Instant>,
+    /// The records that were read: those that are *ready* for the application, and those that it has *taken*.
     deliveries: Deliveries,
     /// For each partition, the position after processed records that are not committed yet. It is committed at `next_commit_at`.
     uncommitted_positions: SortedMap<u32, RecordPosition>,
@@ -259,7 +260,7 @@ enum RequestState {
     /// Applies the application's transaction, together with positions.
     Committing {
         /// Number of the application's operations, which precede those for the positions.
-        operation_count: usize,
+        application_operation_count: usize,
         positions: Vec<RecordPosition>,
     },
     /// Deletes this member's key.
@@ -403,12 +404,14 @@ impl Group {
                 self.rebalance = None;
             }
             GroupInput::Scanned(page) => self.on_page(page)?,
+            // The changes have been compacted.
             GroupInput::Watched(None) => self.watch_state = WatchState::NeedsScan,
             GroupInput::Watched(Some(Changes { changes, until })) => {
                 for change in changes {
                     // A scan may have overtaken the watch.
                     if change.at > self.watched_until {
-                        self.update_member(change.key, change.after)?;
+                        let new_entry = change.after;
+                        self.update_member(change.key, new_entry)?;
                     }
                 }
                 self.watched_until = self.watched_until.max(until);
@@ -507,10 +510,11 @@ impl Group {
             );
             return Ok(());
         }
-        let is_watch_ahead = self.watched_until > page.at;
+        let scanned_at_index = page.at;
+        let is_watch_ahead = self.watched_until > scanned_at_index;
         if !is_watch_ahead {
             self.members = SortedMap::new();
-            self.watched_until = page.at;
+            self.watched_until = scanned_at_index;
             self.rebalance = None;
             for (key, entry) in page.entries {
                 self.update_member(key, Some(entry))?;
@@ -535,7 +539,7 @@ impl Group {
         let mut acquisitions = Vec::new();
         for Candidate { partition_number, position_entry } in candidates {
             let key = self.keys.position(partition_number);
-            let (unchanged_test, value) = match position_entry {
+            let (unchanged_condition, value) = match position_entry {
                 Some(entry) => (Test::ModifiedAt(entry.modified), entry.value),
                 // An empty value means that no position was committed yet.
                 None => (Test::Absent, Bytes::new()),
@@ -543,7 +547,7 @@ impl Group {
             let committed_position = self.keys.decode_position(&value)?;
             acquisitions.push(Acquisition { partition_number, committed_position });
             // Writing the value back makes the condition of a concurrent acquisition fail.
-            transaction = transaction.when(key.clone(), unchanged_test).then(Operation::put(key, value));
+            transaction = transaction.when(key.clone(), unchanged_condition).then(Operation::put(key, value));
         }
         self.transact(transaction, RequestState::Acquiring(acquisitions));
         Ok(())
@@ -553,12 +557,13 @@ impl Group {
         // If its conditions fail, a transaction reads this member's key instead. A missing key means that the member was removed.
         let has_read_own_key =
             matches!(&transacted.outcomes[..], [Outcome::Scanned(page)] if !page.entries.is_empty());
-        if !transacted.is_met && !has_read_own_key {
+        let are_conditions_met = transacted.is_met;
+        if !are_conditions_met && !has_read_own_key {
             return Err(ClientError::LeaseLost);
         }
         self.is_storing_positions = false;
         match core::mem::replace(&mut self.request_state, RequestState::Idle) {
-            RequestState::Acquiring(acquisitions) if transacted.is_met => {
+            RequestState::Acquiring(acquisitions) if are_conditions_met => {
                 self.rebalance = None;
                 let token = transacted.at;
                 for Acquisition { partition_number, committed_position } in acquisitions {
@@ -570,14 +575,14 @@ impl Group {
                     });
                 }
             }
-            RequestState::Committing { operation_count, positions } => {
+            RequestState::Committing { application_operation_count, positions } => {
                 // The application gets only the outcomes of its own operations.
-                if transacted.is_met {
+                if are_conditions_met {
                     for position in &positions {
                         self.uncommitted_positions.remove(&position.partition().number);
                         self.deliveries.drop_before(position);
                     }
-                    transacted.outcomes.truncate(operation_count);
+                    transacted.outcomes.truncate(application_operation_count);
                 } else {
                     transacted.outcomes.clear();
                 }
@@ -694,22 +699,24 @@ impl Group {
         // `OPERATIONS_MAX` positions are enough to show that they do not fit.
         let mut positions: Vec<RecordPosition> =
             positions_of_other_partitions.take(OPERATIONS_MAX).cloned().collect();
-        let operation_count = transaction.then.len();
-        if !positions.is_empty() && operation_count + positions.len() > positions_max() {
+        let application_operation_count = transaction.then.len();
+        if !positions.is_empty() && application_operation_count + positions.len() > positions_max() {
             // Not everything fits into one transaction, so the positions of the other partitions are committed first.
             self.requested_commit = Some(RequestedCommit { transaction, position });
             self.commit_positions_except(requested_partition);
             return;
         }
         positions.extend(position);
-        transaction.then.extend(positions.iter().map(|position| self.keys.store(position)));
-        self.transact(transaction, RequestState::Committing { operation_count, positions });
+        let put_operations = positions.iter().map(|position| self.keys.store(position));
+        transaction.then.extend(put_operations);
+        self.transact(transaction, RequestState::Committing { application_operation_count, positions });
     }
 
     /// Commits as many positions of processed records as fit into one transaction, except that of `skipped_partition`, if any.
     fn commit_positions_except(&mut self, skipped_partition: Option<u32>) {
-        let is_not_skipped =
-            |partition_number: &u32, _: &mut RecordPosition| Some(*partition_number) != skipped_partition;
+        let is_not_skipped = |partition_number: &u32, _position: &mut RecordPosition| {
+            Some(*partition_number) != skipped_partition
+        };
         let due_positions: Vec<_> = self
             .uncommitted_positions
             .extract_if(self.next_partition_to_commit.., is_not_skipped)
@@ -736,7 +743,8 @@ impl Group {
             self.revocation_deadlines.remove(partition_number);
             self.deliveries.forget_taken(*partition_number);
             if let Some(position) = self.uncommitted_positions.remove(partition_number) {
-                transaction.then.push(self.keys.store(&position));
+                let put_operation = self.keys.store(&position);
+                transaction.then.push(put_operation);
             }
         }
         self.rebalance = None;
@@ -765,6 +773,7 @@ impl Group {
         self.outputs.push_back(GroupOutput::Transact(Transaction { otherwise, ..fenced_transaction }));
     }
 
+    /// Stops the machine, and emits its last output.
     fn end(&mut self, result: Result<(), ClientError>) {
         self.request_state = RequestState::Ended;
         self.deliveries = Deliveries::default();

@@ -1,7 +1,9 @@
 //! The session table, and how a log entry changes it.
 //!
-//! An *answer* is the state machine's response to a command. `knob.or(LIMIT)` on a [`Knob`] is `LIMIT`, unless the
-//! simulator has lowered it.
+//! An *answer* is the state machine's response to a command. A [`Ticket`] names the session of a command, its sequence
+//! `number`, and the `oldest` number that the client still waits for. A `Record` is a decoded log entry.
+//!
+//! `knob.or(LIMIT)` on a [`Knob`] is `LIMIT`, unless the simulator has lowered it.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -105,7 +107,9 @@ pub(crate) enum Call<'a> {
     Control(&'a ControlEntry),
 }
 
-/// Returns a callback for [`Sessions::apply_with_callback`] that passes the command to `execute`, and ignores all other calls.
+/// Returns a callback for [`Sessions::apply_with_callback`] that passes the command to `execute`.
+///
+/// It ignores all other calls, and its first argument, the context of a call.
 pub(crate) fn commands_only<T>(execute: impl FnOnce(&[u8]) -> Bytes) -> impl FnMut(T, Call<'_>) -> Bytes {
     // The `Option` lets an `FnMut` consume the `FnOnce`.
     let mut execute = Some(execute);
@@ -274,14 +278,16 @@ impl Sessions {
         }
         let session = Arc::make_mut(session);
         let has_command = !command.is_empty();
+        let is_end_request = ticket.number == Ticket::END;
         // The leader has checked the owner too, but it may have appended this entry before it applied the one that opened
         // the session.
         let permission = self.owners.authorize(ticket.session, caller_info, has_command, feature_level);
         match permission {
+            // A caller without the permission gets the same result as for an expired session.
             Permission::Denied => return Applied::Expired,
-            Permission::RenewOnly if ticket.number == Ticket::END => return Applied::Expired,
+            Permission::RenewOnly if is_end_request => return Applied::Expired,
             Permission::Claim => {
-                // The claimant must not read the responses that were cached for other callers.
+                // The caller claims the session as its own, and must not read the responses that were cached for other callers.
                 if let Some((highest_number, _)) = session.answers.last_key_value() {
                     session.discard_answers_below(highest_number.saturating_add(1));
                 }
@@ -302,7 +308,7 @@ impl Sessions {
             session.discard_answers_below(ticket.oldest);
         }
         if is_keep_alive {
-            if feature_level >= SESSIONS_END && ticket.number == Ticket::END {
+            if feature_level >= SESSIONS_END && is_end_request {
                 self.end_session(expires_at, ticket.session, feature_level, on_call);
             }
             return Applied::without_command(at);
@@ -329,6 +335,7 @@ impl Sessions {
         on_call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) -> Applied {
         let capacity = Knob::Sessions.or(if feature_level < LEASES { SESSIONS_MAX } else { LEASES_MAX });
+        // A session that an operator has ended stays in the table until it is expired, but takes no slot.
         let used_slots = self.open.len().saturating_sub(self.owners.ended_by_operator_count());
         let free_slots = capacity.saturating_sub(used_slots);
         if feature_level >= SESSION_QUOTAS
@@ -367,7 +374,8 @@ impl Sessions {
         let expiries_max =
             if feature_level < LEASES { usize::MAX } else { Knob::SessionsPerEntry.or(ENDED_AT_ONCE) };
         for _ in 0..expiries_max {
-            if self.next_expiry().is_none_or(|expires_at| expires_at > self.time) {
+            let has_expired_session = self.next_expiry().is_some_and(|expires_at| expires_at <= self.time);
+            if !has_expired_session {
                 return;
             }
             self.end_first_to_expire(feature_level, on_call);
@@ -422,9 +430,9 @@ impl Sessions {
         (self.time, &self.open)
     }
 
-    /// Restores the sessions from the [`table`](Self::table) in a snapshot, without their owners.
-    pub(crate) fn from_table(table: (ClusterTime, SharedMap<LogIndex, Arc<Session>>)) -> Sessions {
-        let (time, open) = table;
+    /// Restores the table from the cluster time and the open sessions in a snapshot, without the owners.
+    pub(crate) fn from_table(parts: (ClusterTime, SharedMap<LogIndex, Arc<Session>>)) -> Sessions {
+        let (time, open) = parts;
         let by_expiry = open.iter().map(|(id, session)| ((session.expires_at, *id), ())).collect();
         Sessions { time, open, by_expiry, owners: Owners::default() }
     }

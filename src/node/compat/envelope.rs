@@ -37,7 +37,9 @@ pub(super) const HEADER_LENGTH: usize = MAGIC.len() + 1;
 pub(super) const EXCHANGE_REPLY: u8 = 250;
 pub(super) const READ_EXCHANGE: u8 = 251;
 pub(super) const WRITE_EXCHANGE: u8 = 252;
+/// A [`Tagged`] value that is followed by user data.
 const WITH_DATA: u8 = 253;
+/// Raw bytes without user data.
 const VERBATIM: u8 = 255;
 /// The kind bytes below this one are the first byte of an encoded value.
 const SPECIAL_KIND_MIN: u8 = EXCHANGE_REPLY;
@@ -51,7 +53,9 @@ const SPECIAL_KIND_MIN: u8 = EXCHANGE_REPLY;
 pub(super) enum Tagged {
     Health,
     Snapshot,
+    /// A request about join tokens.
     Enroll(EnrollmentRequest),
+    /// The disk, which was full, has free space again.
     SpaceFreed,
     /// The state machine's thread has completed this many log entries or other calls.
     Executed {
@@ -59,7 +63,7 @@ pub(super) enum Tagged {
     },
     /// The hash and the size of the state for the divergence check, or `None` if the state could not be hashed.
     Audited(Option<(u64, StateSize)>),
-    /// A query on an immutable copy of the state has not run, or, if there is data, has failed with that database error.
+    /// A query on an immutable copy of the state has no answer. The data is the database error. Without data, the query has not run.
     NoAnswer,
     AwaitApplied(LogIndex),
     /// A round of database maintenance has ended, or could not run (`None`). The data is the next request of a state transfer.
@@ -72,15 +76,18 @@ pub(super) enum Tagged {
     Export(u64, ExportRequest),
     /// The result of a job for the export with this ID. The reply to the client has the same form.
     Exported(u64, ExportResult),
+    /// A maintenance task of the store has ended, such as a step of the scrub.
     Upkeep(UpkeepResult),
-    /// The limit in bytes per second.
+    /// Limits the scrub to this many bytes per second.
     ScrubRate(u64),
+    /// Asks for the access policy.
     Policy,
     ChangePolicy(access::Change),
     /// The caller of the following requests, or of the following proposals in a `Forwards` message.
     Sender(Sender),
     /// No longer in use. Release 0.1.3 rejects it.
     Reserved,
+    /// Sets the node's priority in the choice of a leader.
     Priority(u8),
     /// Like `Audited`, for a state whose hash cannot be compared between nodes.
     AuditedWithoutHash(StateSize),
@@ -122,13 +129,14 @@ impl Tagged {
 
     pub(super) fn encode_with_data(&self, data: &[u8]) -> Bytes {
         let value = codec::encode(self);
-        let length = u8::try_from(value.len()).expect("a value with data has only a few numbers and a name");
-        [&MAGIC[..], &[WITH_DATA, length], &value, data].concat().into()
+        let value_length =
+            u8::try_from(value.len()).expect("a value with data has only a few numbers and a name");
+        [&MAGIC[..], &[WITH_DATA, value_length], &value, data].concat().into()
     }
 
     pub(super) fn decode_with_data(bytes: &Bytes) -> Option<(Tagged, Bytes)> {
-        let (framing, data) = split(bytes);
-        let [WITH_DATA, _length, value @ ..] = framing.strip_prefix(MAGIC)? else { return None };
+        let (node_bytes, data) = split(bytes);
+        let [WITH_DATA, _value_length, value @ ..] = node_bytes.strip_prefix(MAGIC)? else { return None };
         Some((codec::decode(value).ok()?, bytes.slice_ref(data)))
     }
 }
@@ -175,6 +183,7 @@ pub(super) fn split(bytes: &[u8]) -> (&[u8], &[u8]) {
             value_end.min(bytes.len())
         }
         Some([EXCHANGE_REPLY | READ_EXCHANGE | WRITE_EXCHANGE, ..]) => HEADER_LENGTH,
+        // The other kinds have no user data.
         Some(_) => bytes.len(),
     };
     bytes.split_at(user_data_start)

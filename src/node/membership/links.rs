@@ -9,7 +9,8 @@
 //!   node, or a removed one that does not know about its removal yet;
 //! - the former members, if this node is the survivor of a recovery, so that they learn of the recovery when they return;
 //! - itself, before it bootstraps a cluster alone (see [`formation`](crate::formation));
-//! - the configured peers, until it is a member and has reached all other members for 30 s, and again whenever one is unreached.
+//! - the configured peers, until it is a member and has been connected to all other members for 30 s, and again whenever it
+//!   loses one of those connections.
 //!
 //! The configured peers are only *seeds*: a host may have been retired since, and may now run a test system with the ID of a
 //! member. If several links lead to one ID, the node therefore selects the link itself, and prefers the address in the directory.
@@ -223,6 +224,7 @@ impl Links {
         self.seed_dialing != SeedDialing::Unused
     }
 
+    /// Records whether the seeds are needed. Seeds that are no longer needed linger for [`SEED_LINGER_TIME`].
     pub(in crate::node) fn set_seeds_needed(&mut self, is_needed: bool, now: Instant) {
         if is_needed {
             self.seed_dialing = SeedDialing::Needed;
@@ -234,14 +236,14 @@ impl Links {
     /// Returns the time at which the next link expires, or is dialled again.
     pub(in crate::node) fn deadline(&self) -> Option<Instant> {
         let seed_expiry = match &self.seed_dialing {
-            SeedDialing::Until(until) => Some(until),
+            SeedDialing::Until(expires_at) => Some(expires_at),
             SeedDialing::Needed | SeedDialing::Unused => None,
         };
         let peer_expiries = self.temporary_peers.values().map(|peer| &peer.expires_at);
         peer_expiries.chain(seed_expiry).chain(self.redial_times.values()).min().copied()
     }
 
-    /// Sets the links that lead to the wrong node. One that was misdirected before keeps its redial time.
+    /// Sets the links that lead to the wrong node. A link that was misdirected before keeps its redial time.
     pub(in crate::node) fn set_misdirected(&mut self, addresses: BTreeSet<PeerName>, now: Instant) {
         self.redial_times.retain(|address, _| addresses.contains(address));
         for address in addresses {
@@ -343,7 +345,7 @@ impl Links {
         let previous_peer_count = self.temporary_peers.len();
         let previous_seed_dialing = self.seed_dialing;
         self.temporary_peers.retain(|_, peer| peer.expires_at > now);
-        if matches!(self.seed_dialing, SeedDialing::Until(until) if until <= now) {
+        if matches!(self.seed_dialing, SeedDialing::Until(expires_at) if expires_at <= now) {
             self.seed_dialing = SeedDialing::Unused;
         }
         self.temporary_peers.len() < previous_peer_count || self.seed_dialing != previous_seed_dialing

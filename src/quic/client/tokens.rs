@@ -89,8 +89,9 @@ impl Client {
             return Err(unexpected(&response));
         };
         let credentials = self.credentials();
-        let trusted_ca_hashes: Vec<_> =
-            credentials.authorities.iter().chain(&credentials.chain).filter_map(authority_hash).collect();
+        // The client's own certificate chain may contain intermediate CAs.
+        let trusted_certificates = credentials.authorities.iter().chain(&credentials.chain);
+        let trusted_ca_hashes: Vec<_> = trusted_certificates.filter_map(authority_hash).collect();
         let mut stale_token_ids = Vec::new();
         for (token_id, pinned_ca_hash) in pinned_cas_by_token {
             if !trusted_ca_hashes.contains(&pinned_ca_hash) {
@@ -147,10 +148,10 @@ impl Client {
                 .trust_anchor_for(join.authority, &credentials)
                 .ok_or(TokenError::OtherAuthority(*node))?;
             let public_key = join.joiner.key;
-            let chain =
+            let certificate_chain =
                 authority.issue_for_joiner(*node, &credentials.identity().cluster, public_key, root_ca)?;
             operation_client
-                .send_enrollment_request(EnrollmentRequest::Change(Change::Certify(*node, chain)))
+                .send_enrollment_request(EnrollmentRequest::Change(Change::Certify(*node, certificate_chain)))
                 .await?;
         }
         Ok(uncertified_joins.into_iter().map(|(node, _)| node).collect())
@@ -162,7 +163,7 @@ impl Client {
     ///
     /// Fails like [`Client::members`].
     pub async fn pending_joins(&self) -> Result<Vec<PendingJoin>, ClientError> {
-        // The next request must reach the leader. After this call, the client sends its requests there.
+        // A follower may lag behind. Asking for the members makes the client send its next request to the leader.
         self.members().await?;
         let reply = self.call(|| NodeRequest::Health.into()).await?;
         match Health::from_reply(&reply) {
@@ -237,7 +238,7 @@ impl Client {
         let credentials = self.credentials();
         // The transport supplies both the random bytes of the secret and the CA.
         let mut secret = Secret::default();
-        let pinned_ca_hash = match &self.shared.transport {
+        let own_ca_hash = match &self.shared.transport {
             Transport::Quic(connections) => {
                 let endpoint = connections.endpoint().ok_or(ClientError::Closed)?;
                 endpoint
@@ -251,7 +252,7 @@ impl Client {
             }
         };
         let pinned_ca_hash =
-            pinned_ca_hash.ok_or_else(|| tls_error("none of the trusted CAs has signed this certificate"))?;
+            own_ca_hash.ok_or_else(|| tls_error("none of the trusted CAs has signed this certificate"))?;
         Ok(JoinToken::new(credentials.identity().cluster.clone(), pinned_ca_hash, secret))
     }
 
@@ -261,7 +262,7 @@ impl Client {
         enrollment: EnrollmentRequest,
     ) -> Result<EnrollmentResponse, TokenError> {
         let is_change = matches!(enrollment, EnrollmentRequest::Change(_));
-        // A graceful shutdown waits for all polls of a change.
+        // A change is sent repeatedly. As a compound operation, it makes a graceful shutdown wait for the last repetition.
         let client = if is_change { self.begin_compound_operation().await? } else { self.clone() };
         let request = Request::from(NodeRequest::Enroll(enrollment));
         let deadline = Instant::now() + self.request_timeout();

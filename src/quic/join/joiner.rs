@@ -117,8 +117,9 @@ impl JoinConfig {
         let mut nonce = Nonce::default();
         environment.entropy.stream("inspection", 0).fill(&mut nonce);
         let attempt = || async {
-            let listener = self.verifies_address.then(|| ProbeListener::open(bind_address));
+            let probe_listener = self.verifies_address.then(|| ProbeListener::open(bind_address));
             let connection = self.connect(environment, &endpoint, &dial_counter).await?;
+            // The TLS handshake shows whether the member supports inspections.
             if !is_inspection(&connection) {
                 return Ok(None);
             }
@@ -130,10 +131,10 @@ impl JoinConfig {
                 // No member answers an inspection with a welcome.
                 Err(JoinOutcome::Welcome(_)) => return Ok(None),
                 Err(JoinOutcome::Refused(refusal)) => return Err(JoinError::Refused(refusal)),
-                Err(JoinOutcome::Wait(reason)) => return Err(JoinError::TooLate(reason)),
+                Err(JoinOutcome::Wait(reason)) => return Err(retryable_error(reason)),
             };
-            if let Some(listener) = listener {
-                listener.verify(&self.address, &inspection, &nonce).await?;
+            if let Some(probe_listener) = probe_listener {
+                probe_listener.verify(&self.address, &inspection, &nonce).await?;
             }
             Ok(Some(inspection))
         };
@@ -170,7 +171,7 @@ impl JoinConfig {
 
     /// Repeats an attempt until it succeeds, its failure is final, or the timeout expires.
     ///
-    /// An attempt asks for a retry by failing with [`JoinError::TooLate`], whose message the timeout then reports.
+    /// An attempt asks for a retry with a [`retryable_error`]. That is a [`JoinError::TooLate`], whose message the timeout reports.
     async fn retry<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, JoinError>
     where
         F: Future<Output = Result<T, JoinError>>,
@@ -266,13 +267,14 @@ impl JoinConfig {
         }
         errors.sort();
         let advice = "start the member, open its UDP port, upgrade it if it is older than 0.1.2, or specify another one";
-        Err(JoinError::TooLate(format!("no member answers ({}): {advice}", errors.join("; "))))
+        Err(retryable_error(format!("no member answers ({}): {advice}", errors.join("; "))))
     }
 
     /// Builds the request, signed for this connection with the token's key and with the node's key.
     fn signed_request(&self, connection: &Connection, key_pair: &KeyPair) -> Result<JoinRequest, JoinError> {
         let public_key = key_pair.public_key_raw().try_into().map_err(|_| JoinError::Key)?;
         let joiner = self.joining_node(public_key);
+        // Without a challenge there is no valid signature, so the member would refuse the request as forged.
         let challenge = connection_challenge(connection, &joiner).ok_or(JoinRefusal::Forged)?;
         let token_signature = self.token.key_pair().sign(&challenge).as_ref().to_vec();
         let key_signature = key_pair.sign(&challenge).map_err(|_| JoinError::Key)?;
@@ -285,9 +287,14 @@ impl JoinOutcome {
         match self {
             JoinOutcome::Welcome(welcome) => Ok(*welcome),
             JoinOutcome::Refused(refusal) => Err(refusal.into()),
-            JoinOutcome::Wait(reason) => Err(JoinError::TooLate(reason)),
+            JoinOutcome::Wait(reason) => Err(retryable_error(reason)),
         }
     }
+}
+
+/// Returns the error of an attempt that should be retried. The caller of a join sees it only once the timeout has expired.
+fn retryable_error(reason: String) -> JoinError {
+    JoinError::TooLate(reason)
 }
 
 /// Sends one request in a stream of its own, and reads the response.
@@ -303,7 +310,7 @@ async fn exchange<T: DeserializeOwned>(
         codec::decode(&response_bytes).ok()
     };
     let closed_message = "the member has closed the connection; too many nodes may be joining at once";
-    round_trip.await.ok_or_else(|| JoinError::TooLate(closed_message.to_owned()))
+    round_trip.await.ok_or_else(|| retryable_error(closed_message.to_owned()))
 }
 
 /// Waits briefly, so that the member learns that the connection has ended, and why.

@@ -78,14 +78,14 @@ impl Welcome {
             if remaining.is_empty() {
                 return None;
             }
-            let first_len = match x509_parser::parse_x509_certificate(remaining) {
+            let certificate_length = match x509_parser::parse_x509_certificate(remaining) {
                 Ok((rest, _certificate)) => remaining.len() - rest.len(),
                 // Bytes that cannot be parsed are returned as the last item.
                 Err(_) => remaining.len(),
             };
-            let (first, rest) = remaining.split_at(first_len);
+            let (certificate, rest) = remaining.split_at(certificate_length);
             remaining = rest;
-            Some(first)
+            Some(certificate)
         })
     }
 

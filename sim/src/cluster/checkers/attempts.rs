@@ -1,4 +1,4 @@
-//! (Ours, client) A client learns from each attempt: it avoids nodes that fail, and counts its lease from the last attempt.
+//! (Ours) A client learns from each attempt: it avoids nodes that fail, and counts its lease from the last attempt.
 //!
 //! An *attempt* sends a request to one node. A client that ignores the outcomes of its attempts is still correct, but it
 //! overloads a troubled cluster, or releases its locks too early.
@@ -40,7 +40,8 @@ pub struct Attempts {
     remote_failed_at: SortedMap<PeerName, Instant>,
     /// Time at which an attempt on each node last failed or was abandoned. A success does not reset it.
     suspected_at: SortedMap<PeerName, Instant>,
-    /// Whether a remote node has served the last attempt that was not a local shortcut.
+    /// Whether the client sends its requests to a remote node, because that node has served its last attempt. Local shortcuts
+    /// that get a response do not count.
     prefers_remote_node: bool,
     /// Time at which the local node last failed to serve a local shortcut.
     local_shortcut_failed_at: Option<Instant>,
@@ -88,7 +89,8 @@ impl Attempts {
     pub fn on_send(&mut self, now: Instant, id: (u64, u64), to: &PeerName, request: &Request) -> Verdict {
         let id = AttemptId::from(id);
         self.abandon(now);
-        let is_within = |window, time: Option<&Instant>| time.is_some_and(|time| now < *time + window);
+        let happened_within =
+            |window, event_at: Option<&Instant>| event_at.is_some_and(|event_at| now < *event_at + window);
         let is_retry = id.attempt > 1;
         // The target of the redirect that this attempt follows without a backoff.
         let redirect_target = match self.redirect.take() {
@@ -99,7 +101,7 @@ impl Attempts {
         let is_redirecting_node_trusted = self
             .last_attempt
             .as_ref()
-            .is_some_and(|previous| !is_within(SUSPICION_WINDOW, self.suspected_at.get(&previous.to)));
+            .is_some_and(|previous| !happened_within(SUSPICION_WINDOW, self.suspected_at.get(&previous.to)));
         let follows_trusted_redirect = redirect_target.as_ref() == Some(to) && is_redirecting_node_trusted;
         let is_first_query_attempt = id.attempt == 1 && matches!(request, Request::Query { .. });
         let is_to_local_node = self.local_node.as_ref() == Some(to);
@@ -108,14 +110,15 @@ impl Attempts {
         self.sent_at.retain(|earlier_id, _| earlier_id.request == id.request);
         self.sent_at.insert(id, now);
         self.track_session(request)?;
+        let has_remote_node_just_failed =
+            happened_within(RECENT_FAILURE_WINDOW, self.remote_failed_at.get(to));
+        let has_shortcut_just_failed =
+            happened_within(RECENT_FAILURE_WINDOW, self.local_shortcut_failed_at.as_ref());
         let description = if self.redirects_in_a_row > 1 {
             "follows one redirect after another without a pause"
-        } else if follows_trusted_redirect && is_within(RECENT_FAILURE_WINDOW, self.remote_failed_at.get(to))
-        {
+        } else if follows_trusted_redirect && has_remote_node_just_failed {
             "follows a redirect to a node that has just failed"
-        } else if is_local_shortcut
-            && is_within(RECENT_FAILURE_WINDOW, self.local_shortcut_failed_at.as_ref())
-        {
+        } else if is_local_shortcut && has_shortcut_just_failed {
             "sends another query to the node in its process, which has just failed one"
         } else {
             return Ok(());
@@ -130,7 +133,8 @@ impl Attempts {
             self.requested_lifetime = *lifetime;
         } else if let Request::Propose(Proposal::Once { ticket, command }) = request {
             self.session = Some(ticket.session);
-            // Only the sequence number `RENEWAL` bypasses the order of the session's commands.
+            // This is a command in a session. An empty command renews the session, and bypasses the order of the other
+            // commands only if it has the sequence number `RENEWAL`.
             let is_renewal = command.is_empty();
             if is_renewal && ticket.number != Numbers::RENEWAL {
                 return broken(
@@ -164,6 +168,7 @@ impl Attempts {
             return;
         }
         last_attempt.is_pending = false;
+        // `Reply::Unknown` means that the node does not know the outcome.
         let has_failed = matches!(outcome, Err(_) | Ok(Reply::Unknown));
         let is_local = self.local_node.as_ref() == Some(&last_attempt.to);
         if has_failed {

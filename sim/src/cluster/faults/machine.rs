@@ -1,6 +1,6 @@
 //! Adds the faults of a user's state machine to a plan: it is slow, it fails, or it is not the same on all nodes.
 //!
-//! Times are in milliseconds from the start of the run.
+//! Times are in milliseconds from the start of the run. The *fault phase* ends at `shape.faults_until`.
 
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::rng::Stream;
@@ -37,6 +37,7 @@ pub fn add_state_machine_faults(
     shape.offloads = rng.chance(1, 2) || shape.has_default_methods;
     // Alarms are the timers of the built-in ledger.
     shape.sets_alarms = rng.chance(1, 2) && shape.program == Program::Ledger;
+    // Only the world of sans-IO nodes injects the following faults.
     if world != WorldKind::Pure || shape.is_large() {
         return;
     }
@@ -68,12 +69,18 @@ impl Plan<'_> {
         self.faults.iter().any(|window| window.fault.kind() == kind)
     }
 
-    /// Draws the start and the end of a period after the cluster has formed, and before the faults end. It lasts from a
+    /// Returns the last millisecond of the fault phase.
+    fn last_fault_ms(&self) -> u64 {
+        self.shape.faults_until - 1
+    }
+
+    /// Draws the start and the end of a period after the cluster has formed, and within the fault phase. It lasts from a
     /// second up to `duration_ms_max`.
     pub(super) fn random_period(&mut self, duration_ms_max: u64) -> (u64, u64) {
-        let start_ms = self.rng.between(FORMED_BY_MS, self.shape.faults_until - 1500);
+        let start_before_ms = self.shape.faults_until - 1500;
+        let start_ms = self.rng.between(FORMED_BY_MS, start_before_ms);
         let end_ms = start_ms + self.rng.between(1000, duration_ms_max);
-        (start_ms, end_ms.min(self.shape.faults_until - 1))
+        (start_ms, end_ms.min(self.last_fault_ms()))
     }
 
     /// Slows the state machines of all nodes down, or those of some.
@@ -98,17 +105,21 @@ impl Plan<'_> {
     /// Keeps a node down until it needs a snapshot, which its state machine then fails to restore for a while.
     fn add_failing_restore(&mut self) {
         let node = self.random_node();
+        // The other nodes compact their logs early, so that the node cannot catch up from them.
         self.shape.snapshot_entries = self.shape.snapshot_entries.min(30);
         self.shape.retained_entries = self.shape.retained_entries.min(2);
         // The node retries two seconds after the first failure, and four after the second. Both fit before the faults end.
         let start_ms = self.shape.faults_until - 7000;
-        self.add(start_ms, start_ms + 1500, Fault::Restart { node });
-        self.add(start_ms, start_ms + 5000, Fault::FailingRestore { node });
+        let restart_ms = start_ms + 1500;
+        let failures_end_ms = start_ms + 5000;
+        self.add(start_ms, restart_ms, Fault::Restart { node });
+        self.add(start_ms, failures_end_ms, Fault::FailingRestore { node });
     }
 
     /// Starts one initial member with another binary or another initial state while the cluster forms.
     fn add_wrong_initial_member(&mut self) {
         if self.shape.initial_members() > 1 {
+            // No other fault disturbs the bootstrap, or the second after it.
             self.remove_faults_in(0, FORMED_BY_MS + 1000);
             let node = self.rng.between(1, self.shape.initial_members() + 1);
             let has_other_program = self.rng.chance(1, 2);
@@ -120,14 +131,16 @@ impl Plan<'_> {
     ///
     /// The state is too large for the frequent comparison between nodes, so the fault lasts longer, and is the only one.
     fn maybe_make_divergence_silent(&mut self) {
-        if self.rng.chance(1, 2) {
+        let stays_visible = self.rng.chance(1, 2);
+        if stays_visible {
             return;
         }
         self.shape.diverges_silently = true;
+        // States above this number of bytes count as large.
         self.shape.set_knob(Knob::ComparedBytes, 200);
         self.shape.snapshot_entries = self.shape.snapshot_entries.max(300);
         self.shape.extend_fault_phase(SILENT_DIVERGENCE_MS);
-        let end_ms = self.shape.faults_until - 1;
+        let end_ms = self.last_fault_ms();
         self.faults.retain(|window| window.fault.kind() == FaultKind::Divergence);
         for window in self.faults.iter_mut() {
             window.ends = end_ms;

@@ -1,4 +1,6 @@
 //! Draws the load and the faults. Most of them hit a node that is fetching its state.
+//!
+//! A fault sets `may_lack_state` on a host if it may leave the database incomplete, so that this is no violation.
 
 use bytes::Bytes;
 use rivven_cluster::id::{LogIndex, NodeId};
@@ -28,7 +30,7 @@ enum Step {
     Isolate,
     /// All disks become readable and unlimited again.
     Repair,
-    /// The node crashes after a few more changes of its disk.
+    /// The node crashes after a few more writes or other changes to its disk.
     Crash,
     /// The node crashes while it installs the next copy that it receives.
     CrashInInstall,
@@ -36,12 +38,12 @@ enum Step {
     /// The rate of faults in transfer messages changes.
     DisturbTransfers,
     FailReads,
-    /// The file in which a copy arrives is corrupted.
+    /// The *spool*, the file in which a copy of another node's database arrives, is corrupted.
     DamageSpool,
     DamageDatabase,
     /// All nodes restart with the next version of the application.
     Upgrade,
-    /// An operator tries a recovery or a restore on a fork of the host.
+    /// An operator tries a recovery or a restore on a *fork*, an independent copy of the host.
     Rehearse,
 }
 
@@ -70,11 +72,14 @@ pub(super) fn run_step(cluster: &mut Cluster) {
         .iter()
         .find(|(_, process)| process.machine.lacks_state())
         .map(|(id, _)| *id);
+    // A node is vulnerable while it fetches its state, or is in the middle of a slow read of its database.
     let vulnerable_node = fetching_node.or(cluster.slow_reader);
-    let preferred_node =
-        if vulnerable_node.is_some() && cluster.rng.chance(3, 4) { vulnerable_node } else { None };
+    let hits_vulnerable_node = vulnerable_node.is_some() && cluster.rng.chance(3, 4);
     let random_node = *pick(&mut cluster.rng, &three_node_ids());
-    let target = preferred_node.unwrap_or(random_node);
+    let target = match vulnerable_node {
+        Some(node) if hits_vulnerable_node => node,
+        Some(_) | None => random_node,
+    };
     let weighted_steps =
         Vec::from_iter(WEIGHTS.into_iter().flat_map(|(step, weight)| core::iter::repeat_n(step, weight)));
     // An isolated node falls behind, and then needs a transfer.
@@ -187,6 +192,7 @@ fn rehearse_recovery(cluster: &mut Cluster, id: NodeId) {
     let Cluster { hosts, rng, marks, stale_disk, .. } = cluster;
     let fork = hosts.get_mut(&id).expect("one of the three").fork(rng);
     if rng.chance(1, 2) {
+        // A later fault can replace a database with this outdated one.
         *stale_disk = fork.disk.after_power_loss();
     }
     operator::rehearse_recovery(fork, rng, marks);
@@ -267,8 +273,9 @@ fn foreign_tables(host: &Host, rng: &mut Stream) -> Tables {
         }
         let feature_level = 1;
         let context = Context::new(LogIndex::new(index), feature_level);
-        let command = random_command(rng, 100);
-        // Taken as a query, the command would not wait for a change.
+        let filler_bytes_max = 100;
+        let command = random_command(rng, filler_bytes_max);
+        // If the same bytes were sent as a query, they would be answered at once, and not wait for a change as a long poll.
         assert_eq!(state_machine.waits_for(&command), None);
         let bypasses_journal = index > 1 && rng.chance(1, 8);
         let is_applied = if bypasses_journal {

@@ -150,7 +150,8 @@ pub(super) async fn fetch_group_description(
         return Ok(GroupDescription { members, rows: Vec::new() });
     }
     let mut row_tasks = JoinSet::new();
-    for partition in 0..manager.partitions(topic)? {
+    let partition_count = manager.partitions(topic)?;
+    for partition in 0..partition_count {
         let owns_partition = |member: &&GroupMember| member.partitions.contains(&partition);
         let owner = members.iter().find(owns_partition).map(|member| member.name.clone());
         // The entry of a partition is `None` if it has had an owner, but no commit.
@@ -161,7 +162,8 @@ pub(super) async fn fetch_group_description(
                 Ok(Ok(offsets)) => Some(offsets),
                 Ok(Err(_)) | Err(_) => None,
             };
-            // A position in a deleted topic of the same name has another partition ID, and is ignored.
+            // A position in a deleted topic of the same name has another partition ID, and is ignored. If the current ID is
+            // unknown, the position is shown.
             let committed_offset = if let Some(position) = committed_position
                 && consumer.partition().is_none_or(|current_id| current_id == position.partition())
             {
@@ -172,7 +174,10 @@ pub(super) async fn fetch_group_description(
             let end = offsets.as_ref().map(|offsets| offsets.high_watermark.value());
             let lag = offsets.map(|offsets| {
                 // Records before the start of the log are deleted, so they do not count as lag.
-                let next_offset = committed_offset.unwrap_or(offsets.start).max(offsets.start);
+                let next_offset = match committed_offset {
+                    Some(committed_offset) => committed_offset.max(offsets.start),
+                    None => offsets.start,
+                };
                 offsets.high_watermark.value().saturating_sub(next_offset.value())
             });
             PartitionRow { partition, position: committed_offset.map(Offset::value), end, lag, owner }

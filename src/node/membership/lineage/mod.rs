@@ -183,6 +183,7 @@ impl Lineages {
             respond_to_greeting(cx, from, greeting);
         }
         let is_later_generation = !is_same_lineage && greeting.lineage.continues(&own_lineage);
+        let has_other_cluster_id = greeting.lineage.cluster() != own_lineage.cluster();
         if is_same_lineage && is_response_from_dialed_node {
             self.unconfirmed_links.remove(dialed_address);
             GreetingOutcome::SameLineage
@@ -190,9 +191,7 @@ impl Lineages {
             GreetingOutcome::LaterGeneration {
                 answered_at: is_response_from_dialed_node.then(|| dialed_address.clone()),
             }
-        } else if greeting.lineage.cluster() != own_lineage.cluster()
-            && may_be_from_original_cluster(cx, from, greeting)
-        {
+        } else if has_other_cluster_id && may_be_from_original_cluster(cx, from, greeting) {
             GreetingOutcome::ClaimedByOtherCluster
         } else {
             GreetingOutcome::NoAction
@@ -206,7 +205,7 @@ impl Lineages {
             self.foreign_nodes
                 .insert(from, ForeignLineage { lineage: greeting.lineage, expires_at: cx.now + FOREIGN_TTL });
         }
-        // Clusters with different initial voters compare their ages, which needs a link in each direction.
+        // Clusters with different initial voters find out which of them is older, which needs a link in each direction.
         let has_other_initial_voters =
             greeting.initial_voters.is_some() && greeting.initial_voters.as_ref() != cx.initial_voters();
         let needs_link = !cx.is_member(from) || has_other_initial_voters;
@@ -214,9 +213,9 @@ impl Lineages {
         if needs_link && !is_own_id && !has_other_route(cx, from, &greeting.address) {
             cx.add_temporary_peer(from, &greeting.address);
         } else if has_other_initial_voters && cx.is_member(from) && !is_own_id {
-            // A member has the same ID, which counts as foreign until that member names its initial voters again. This message of
-            // the bootstrap protocol asks for them.
-            cx.send_to(from, PeerMessage::Formation(cx.formation.greeting()));
+            // A member has the same ID as the sender. That ID counts as foreign until the member names its initial voters again.
+            let initial_voters_request = PeerMessage::Formation(cx.formation.greeting());
+            cx.send_to(from, initial_voters_request);
         }
     }
 
@@ -262,9 +261,10 @@ impl Part for Lineages {
         }
         if cx.lineage().is_none() {
             self.next_proposal_at = cx.now + cx.election_timeout_max();
-            let entry = ControlEntry::BeginLineage(random_cluster_id(cx.seed)).seal(cx.cluster_time());
+            let encoded_entry =
+                ControlEntry::BeginLineage(random_cluster_id(cx.seed)).seal(cx.cluster_time());
             // A `Note` appends an internal entry, for which no client waits.
-            cx.handle_raft(raft::Input::Note(entry));
+            cx.handle_raft(raft::Input::Note(encoded_entry));
             return;
         }
         self.next_greeting_at = cx.now + cx.election_timeout_max();
@@ -277,9 +277,13 @@ impl Part for Lineages {
 
 /// Returns the problem about a member from before the recovery that still answers at its address.
 fn former_member_problem(cx: &Context) -> Option<Problem> {
-    let mut former_members = cx.cluster_state.forced_recovery()?.former_members.iter();
-    let (node, _) = former_members.find(|(node, address)| cx.links.node_at(address) == Some(**node))?;
-    Some(Problem::OtherCluster { node: *node, lineage: None })
+    let recovery = cx.cluster_state.forced_recovery()?;
+    for (node, address) in recovery.former_members.iter() {
+        if cx.links.node_at(address) == Some(*node) {
+            return Some(Problem::OtherCluster { node: *node, lineage: None });
+        }
+    }
+    None
 }
 
 /// Checks whether this node handles a message from another lineage.
@@ -307,7 +311,8 @@ fn send_greeting_over(cx: &mut Context, to: NodeId, address: &PeerName, responds
     let Some(lineage) = cx.lineage() else { return };
     let origin = match cx.cluster_state.generation_info() {
         Some(generation_info) => generation_info.origin,
-        // A joining node does not know the origin. `Restore` is the safe choice: a restored node displaces no member by its ID.
+        // A joining node does not know how its generation began. `Restore` is the safe choice: a restored node is never taken
+        // as the replacement of the member with its ID.
         None => Origin::Restore,
     };
     let dialed = match responds_to {
@@ -347,8 +352,8 @@ fn may_be_from_original_cluster(cx: &Context, from: NodeId, greeting: &Greeting)
 
 /// Returns whether `node` is connected or a temporary peer at an address besides `address`, where no other lineage has responded.
 fn has_other_route(cx: &Context, node: NodeId, address: &PeerName) -> bool {
-    let mut routes = cx.links.addresses_in_cluster(node).chain(cx.links.temporary_address(node));
-    routes.any(|route| route != address && !cx.links.leads_to_other_cluster(route))
+    let mut known_addresses = cx.links.addresses_in_cluster(node).chain(cx.links.temporary_address(node));
+    known_addresses.any(|known| known != address && !cx.links.leads_to_other_cluster(known))
 }
 
 #[cfg(test)]

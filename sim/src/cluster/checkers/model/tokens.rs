@@ -22,14 +22,14 @@ pub(crate) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const EXPIRED_TOKEN_RETENTION: Duration = DAY;
 const ADMISSION_LIFETIME: Duration = DAY;
 
-/// Identifies a token, or the key pair of a joining node.
+/// The public key of a token or of a joining node.
 pub(crate) type Key = [u8; 32];
 
 /// The join tokens and the pending admissions.
 #[derive(Clone, Default, Deserialize, PartialEq)]
 pub(crate) struct Enrollment {
     pub(crate) tokens: SortedMap<Key, Token>,
-    /// By the ID of the joining node.
+    /// The pending admissions, by the ID of the joining node.
     pub(crate) admissions: SortedMap<u64, Admission>,
     /// Highest node ID that was admitted.
     pub(crate) last: Option<u64>,
@@ -37,7 +37,7 @@ pub(crate) struct Enrollment {
 
 #[derive(Clone, Deserialize, PartialEq)]
 pub(crate) struct Token {
-    /// Identifies the certificate authority that signs for the joining nodes.
+    /// Hash of the certificate authority that signs for the joining nodes.
     authority: [u8; 20],
     /// Cluster time at which it expires.
     pub(crate) expires: Duration,
@@ -60,9 +60,9 @@ pub(crate) struct Admission {
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) struct JoiningNode {
-    /// Key of the token that the node has shown.
+    /// Public key of the token that the node has presented.
     pub(crate) token: Key,
-    /// Identifies the node's own key pair.
+    /// The node's own public key.
     pub(crate) key: Key,
     pub(crate) address: String,
     /// ID of the member that it replaces, if any.
@@ -107,6 +107,7 @@ impl Enrollment {
     pub(crate) fn apply(&mut self, now: Duration, change: Change) -> bool {
         self.tokens.retain(|_, token| now.saturating_sub(token.expires) < EXPIRED_TOKEN_RETENTION);
         self.admissions.retain(|_, admission| now < admission.expires);
+        // A revocation expires the token, so a revoked token is invalid, too.
         let is_valid = |token: &Token| token.uses_left > 0 && now < token.expires;
         let valid_token_count = self.tokens.values().filter(|token| is_valid(token)).count();
         match change {
@@ -119,7 +120,8 @@ impl Enrollment {
                 self.tokens.entry(key).or_insert(token);
             }
             Change::Admit(node_id, joining_node) => {
-                let is_new_id = self.last.is_none_or(|highest_id| node_id > highest_id);
+                let highest_admitted_id = self.last;
+                let is_new_id = highest_admitted_id.is_none_or(|highest_id| node_id > highest_id);
                 let is_new_key =
                     self.admissions.values().all(|admission| admission.newcomer.key != joining_node.key);
                 if is_new_id
@@ -159,7 +161,8 @@ impl Enrollment {
             }
             Change::Amend(node_id, joining_node) => {
                 if let Some(admission) = self.admissions.get_mut(&node_id) {
-                    let is_extension_due = admission.expires - now < ADMISSION_LIFETIME / 2;
+                    let remaining_lifetime = admission.expires - now;
+                    let is_extension_due = remaining_lifetime < ADMISSION_LIFETIME / 2;
                     if admission.newcomer != joining_node || is_extension_due {
                         admission.newcomer = joining_node;
                         admission.expires = now + ADMISSION_LIFETIME;

@@ -1,6 +1,7 @@
 //! KIP-966, "unclean recovery": the records that may be missing after an unclean election or a forced recovery.
 //!
-//! Both move the *baseline* of a partition: the committed records with which replicas and responses are compared.
+//! Both move the *baseline* of a partition: the committed records with which replicas and responses are compared. A
+//! `Logs<()>` holds the partition logs of one node, with batch headers only.
 
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::partition::log::Logs;
@@ -43,11 +44,11 @@ impl Records {
             leader_start: start_bounds.leader_start,
         });
         // Keeps the gapless run of committed batches that the winner has on its disk, from the start of its log.
+        let durable_end = winner_offsets.durable;
         let mut kept_end = winner_offsets.start;
         committed.batches.retain(|_, batch| {
             let is_contiguous = batch.first_offset <= kept_end;
-            let is_kept =
-                is_contiguous && batch.end() <= winner_offsets.durable && batch.is_in(&winner_batches);
+            let is_kept = is_contiguous && batch.end() <= durable_end && batch.is_in(&winner_batches);
             if is_kept {
                 kept_end = batch.end();
             }
@@ -59,9 +60,10 @@ impl Records {
         committed.last_record_numbers.clear();
         committed.end = kept_end;
         // Other replicas may have deleted records that the winner keeps, so their logs may start anywhere in the kept range.
-        let deleted_before = self.deleted_before(id);
-        let leader_start = deleted_before.min(kept_end).max(winner_offsets.start);
-        self.start_bounds.insert(id, StartBounds { leader_start, ..StartBounds::default() });
+        let deleted_end = self.deleted_before(id).min(kept_end);
+        let highest_start = deleted_end.max(winner_offsets.start);
+        self.start_bounds.insert(id, StartBounds { leader_start: highest_start, ..StartBounds::default() });
+        // A backup in progress may lack the discarded records.
         self.committed_at_backup_start.ends.remove(&id);
         let nodes: Vec<u64> = self.logs.keys().copied().collect();
         for node in nodes {
@@ -78,7 +80,7 @@ impl Records {
     }
 
     /// Records a forced recovery or a restore, after which the cluster continues with `survivor` alone. The committed records that
-    /// are in its `survivor_logs` must stay; the others are lost.
+    /// are in `survivor_logs` must stay; the others are lost.
     pub fn on_recovery(&mut self, survivor: u64, survivor_logs: &Logs<()>) {
         for (id, committed) in &mut self.committed {
             let Some(log) = survivor_logs.get(*id) else {
@@ -98,6 +100,7 @@ impl Records {
         self.sent_watermarks.clear();
         self.undo_unclean_elections(survivor_logs);
         self.baseline_epochs.clear();
+        // The survivor may have missed acknowledged deletions, so its logs may start as early as offset 0.
         for start_bounds in self.start_bounds.values_mut() {
             start_bounds.acknowledged_start = Offset::default();
         }
@@ -108,7 +111,7 @@ impl Records {
         self.queued_responses.clear();
     }
 
-    /// Restores the committed records and the deletions that unclean elections discarded, if the survivor's `survivor_logs` have them.
+    /// Restores the committed records and the deletions that unclean elections discarded, if `survivor_logs` have them.
     fn undo_unclean_elections(&mut self, survivor_logs: &Logs<()>) {
         for mut superseded in core::mem::take(&mut self.superseded_baselines) {
             let id = superseded.id;
