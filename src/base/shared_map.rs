@@ -89,7 +89,7 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
         previous_value
     }
 
-    /// Changes the value of a key if it has one. Otherwise, sets it to the value that `make_value` returns.
+    /// Calls `update` with the value of a key. If the key is absent, inserts the result of `make_value` instead.
     pub(crate) fn update_or_insert_with(
         &mut self,
         key: K,
@@ -144,6 +144,7 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     /// Iterates in key order, starting at the key `start` (inclusive).
     pub fn iter_from(&self, start: K) -> impl Iterator<Item = (&K, &V)> {
         let first_chunk_key = self.chunk_key_of(&start).cloned();
+        // An empty map has no first chunk, and yields nothing.
         let chunks =
             first_chunk_key.into_iter().flat_map(|first_chunk_key| self.chunks.range(first_chunk_key..));
         chunks.flat_map(move |(_, chunk)| chunk.range(start.clone()..))
@@ -160,10 +161,10 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
                 Bound::Included(key) | Bound::Excluded(key) => key,
                 Bound::Unbounded => return self.length,
             };
-            let Some((last_chunk_key, chunk)) = self.chunk_of(key) else { return 0 };
+            let Some((last_chunk_key, last_chunk)) = self.chunk_of(key) else { return 0 };
             let entries_in_earlier_chunks: usize =
                 self.chunks.range::<K, _>(..last_chunk_key).map(|(_, chunk)| chunk.len()).sum();
-            entries_in_earlier_chunks + chunk.range::<Q, _>((Bound::Unbounded, upper_bound)).count()
+            entries_in_earlier_chunks + last_chunk.range::<Q, _>((Bound::Unbounded, upper_bound)).count()
         };
         // A range that ends before its start is empty.
         count_up_to(end).saturating_sub(count_up_to(Bound::Excluded(start)))
@@ -195,9 +196,8 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     fn merge_with_previous(&mut self, chunk_key: &K) {
         let chunk = &self.chunks[chunk_key];
         let previous = self.chunks.range::<K, _>(..chunk_key).next_back();
-        let can_merge = previous.is_some_and(|(_, previous_chunk)| {
-            previous_chunk.len() + chunk.len() <= Knob::MapChunk.or(CHUNK_ENTRIES_MAX) / 2
-        });
+        let can_merge = previous
+            .is_some_and(|(_, previous_chunk)| previous_chunk.len() + chunk.len() <= chunk_entries_max() / 2);
         if !can_merge && !chunk.is_empty() {
             return;
         }
@@ -209,6 +209,12 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
             Arc::make_mut(previous_chunk).extend(Arc::unwrap_or_clone(removed_chunk));
         }
     }
+}
+
+/// Returns [`CHUNK_ENTRIES_MAX`], unless the simulator has lowered that limit.
+#[inline]
+fn chunk_entries_max() -> usize {
+    Knob::MapChunk.or(CHUNK_ENTRIES_MAX)
 }
 
 /// Returns the chunk that a key belongs to, after copying it if other maps share it.
@@ -227,7 +233,7 @@ fn chunk_for_insert<'a, K: Clone + Ord, V: Clone>(
 
 /// Removes the upper half of a chunk that is too long, and returns it with its chunk key.
 fn split_if_too_long<K: Clone + Ord, V>(chunk: &mut SortedMap<K, V>) -> Option<(K, Arc<SortedMap<K, V>>)> {
-    if chunk.len() <= Knob::MapChunk.or(CHUNK_ENTRIES_MAX) {
+    if chunk.len() <= chunk_entries_max() {
         return None;
     }
     let middle_key = chunk.keys().nth(chunk.len() / 2).cloned()?;
@@ -248,7 +254,8 @@ where
     Q: Ord + ?Sized,
 {
     let (chunk_key, chunk) = chunks.floor_mut(key)?;
-    if Arc::strong_count(chunk) > 1 && !chunk.contains_key(key) {
+    let is_shared = Arc::strong_count(chunk) > 1;
+    if is_shared && !chunk.contains_key(key) {
         return None;
     }
     Some((chunk_key, Arc::make_mut(chunk)))

@@ -19,7 +19,7 @@ struct NullChecker {
     is_directly_in_some: bool,
 }
 
-/// Implements methods of [`Serializer`] for values that are never null. Each lists the types of its arguments.
+/// Implements methods of [`Serializer`] for values that are never null. Each method is given as `name(argument types)`.
 macro_rules! accept_scalars {
     ($($method:ident($($argument_type:ty),*))*) => {$(
         fn $method(self, $(_: $argument_type),*) -> CheckResult {
@@ -28,7 +28,7 @@ macro_rules! accept_scalars {
     )*};
 }
 
-/// Implements the methods of [`Serializer`] that begin a container. Each lists the types of its arguments.
+/// Implements the methods of [`Serializer`] that begin a container. Each method is given as `name(argument types)`.
 macro_rules! begin_containers {
     ($($method:ident($($argument_type:ty),*))*) => {$(
         fn $method(self, $(_: $argument_type),*) -> Result<NullChecker, Error> {
@@ -96,16 +96,19 @@ impl Serializer for NullChecker {
         _variant: &'static str,
         value: &T,
     ) -> CheckResult {
+        // CBOR wraps the content of a variant in a map, so it is no longer directly inside a `Some`.
         reject_null_in_some(value)
     }
 
+    // As in CBOR, so that each type serializes itself in the same form.
     fn is_human_readable(&self) -> bool {
         false
     }
 }
 
-/// Implements serde's traits for containers, with methods that check each element. A type in parentheses is that of the
-/// field name which the method takes before the element.
+/// Implements serde's traits for containers, with methods that check each element.
+///
+/// Each trait is given as `Trait { method() }`, or as `Trait { method(Type) }` if the method also takes a field name.
 macro_rules! impl_container_traits {
     ($($container_trait:ident { $($method:ident($($field_name_type:ty)?))* })*) => {$(
         impl ser::$container_trait for NullChecker {

@@ -1,8 +1,10 @@
 //! Extensions: the peer messages that [`Message`](crate::node::Message) has no variant for.
 //!
-//! Extensions travel in an unsolicited `Message::Forwarded`, whose reply has one log entry for each of them. The call ID in that
-//! message is the sender's own, so the recipient cannot be waiting for it. A release that does not know an extension drops the
-//! message, whereas it would close the stream on an unknown variant of `Message`.
+//! `Message::Forwarded` normally carries the reply to a forwarded call. Extensions travel in an unsolicited one, whose reply has one
+//! log entry for each extension. Its call ID belongs to the sender, so the recipient cannot be waiting for that reply. A release that
+//! does not know an extension drops the message, whereas it would close the stream on an unknown variant of `Message`.
+//!
+//! A *lineage* is the ID and the *generation* of a cluster. A forced recovery or a restore begins a new generation.
 
 use std::collections::BTreeSet;
 
@@ -50,35 +52,41 @@ const DISK_REPORT: u32 = 76;
 /// A field with user data needs a serde attribute of [`payload`](crate::payload), so that flight recordings redact it.
 #[derive(Debug, PartialEq)]
 pub(super) enum Extension {
-    /// The name and the supported versions of the sender's state machine.
+    /// Describes the sender's state machine.
     Introduction {
+        /// Its name and its supported versions.
         rules: Rules,
+        /// Whether the recipient must respond with its own introduction.
         wants_reply: bool,
     },
-    /// The hash of the sender's initial state, which follows an introduction. Releases that do not know it read only the first extension.
+    /// The hash of the sender's initial state. It follows an introduction, so earlier releases, which read only the first extension, skip it.
     InitialState(u64),
     /// The sender's state machine lags behind the commit index.
     Behind,
-    /// The sender's eligibility to lead.
+    /// How well the sender would lead: its latencies, its priority, and any obstacle such as a full disk.
     Fitness(Fitness),
-    /// The handshake in which two nodes exchange their lineages: the IDs and generations of their clusters.
+    /// The handshake in which two nodes exchange their lineages.
     Greeting(Box<Greeting>),
     /// The sender halts, because it has learned of this later generation of its cluster.
     Superseded(Lineage),
-    /// The lineage of the sender. The encoded message that it applies to can follow.
+    /// The lineage of the sender. The next entry can be an encoded message, which was sent under this lineage.
     SenderLineage(Lineage),
     DiskQuery(DiskQuery),
     DiskReport(DiskReport),
     OutOfRangeResponse(OutOfRangeResponse),
-    /// Split brain: `node` leads an older cluster of the same name. If `is_final`, this holds until a restart.
+    /// Split brain: `node` leads an older cluster of the same name, so the recipient must reject writes.
     OlderCluster {
         node: NodeId,
+        /// Whether it must do so until it restarts. Otherwise, it does so while the sender repeats this message.
         is_final: bool,
     },
-    /// Split brain: for how long the sender's cluster has had a leader, with the sender's ID and member record.
+    /// Split brain: lets two clusters of the same name find out which is older.
     ClusterAge {
+        /// The age: for how long the sender's cluster has had a leader.
         time: ClusterTime,
+        /// The sender's ID.
         node: NodeId,
+        /// The sender's member record.
         listing: Listing,
     },
     /// Split brain: both clusters count as equally old.
@@ -123,12 +131,13 @@ impl Extension {
     pub(super) fn decode(mut entry: &[u8]) -> Option<Extension> {
         let (entry_type, time): (u32, ClusterTime) = decode_next(&mut entry)?;
         let extension = match entry_type {
+            // `ClusterAge` is the only member record, and has its age in place of the timestamp.
             MEMBER_RECORD_ENTRY => Extension::ClusterAge {
                 time,
                 node: decode_next(&mut entry)?,
                 listing: decode_next(&mut entry)?,
             },
-            // The timestamp of an extension is zero, unlike that of a control entry in the log.
+            // A control entry is an extension only if its timestamp is zero.
             CONTROL_ENTRY if time == ClusterTime::default() => decode_control(&mut entry)?,
             _ => return None,
         };

@@ -1,4 +1,8 @@
 //! Decodes the requests of callers, and encodes those that [`Request`] has no variant for.
+//!
+//! [`Request`] is the released wire format, and [`RemoteRequest`] is its decoded form. A newer request travels in an
+//! [`envelope`]: bytes with a magic prefix, as the query of a `Request::QueryStale`. An envelope contains either an *exchange*,
+//! which is a batch of partition requests, or a [`Tagged`] value, such as a [`NodeRequest`] to the node itself.
 
 use bytes::Bytes;
 
@@ -29,6 +33,7 @@ impl From<Request> for RemoteRequest {
                 RemoteRequest::Partition { partition, epoch, request: partition_request }
             }
             Request::Explain { node } => RemoteRequest::Explain { node },
+            // Both names mean: write the flight recording to a file.
             Request::Record => RemoteRequest::WriteFlight,
         }
     }
@@ -36,11 +41,13 @@ impl From<Request> for RemoteRequest {
 
 fn decode_envelope(query: &[u8]) -> RemoteRequest {
     if let Some((direction, exchange)) = exchange::decode_request(query) {
-        // An exchange is a batch of partition requests. The server and the audit log look only at its direction, so a write
-        // exchange must contain only requests of producers, and a read exchange none.
+        // The server and the audit log look only at the direction. So all questions (partition requests) of a write exchange
+        // must be from producers, and none of a read exchange.
         let is_write = direction == Direction::Write;
-        let has_wrong_direction =
-            exchange.questions.iter().any(|(_tag, request)| request.question.is_from_producer() != is_write);
+        let has_wrong_direction = exchange
+            .questions
+            .iter()
+            .any(|(_tag, addressed)| addressed.question.is_from_producer() != is_write);
         return if has_wrong_direction {
             RemoteRequest::Illegal
         } else {
@@ -87,7 +94,7 @@ fn decode_envelope(query: &[u8]) -> RemoteRequest {
 impl NodeRequest {
     /// Encodes the request as an envelope, which can be sent or stored in a file.
     pub(crate) fn encode(self) -> Bytes {
-        envelope::encode(&match self {
+        let tagged = match self {
             NodeRequest::Health => Tagged::Health,
             NodeRequest::Lineage => Tagged::Lineage,
             NodeRequest::Snapshot => Tagged::Snapshot,
@@ -103,7 +110,8 @@ impl NodeRequest {
             NodeRequest::VirtualNodes => Tagged::VirtualNodes,
             NodeRequest::Moves => Tagged::Moves,
             NodeRequest::SetFactor(change) => Tagged::SetFactor(change),
-        })
+        };
+        envelope::encode(&tagged)
     }
 }
 
@@ -114,7 +122,7 @@ impl From<NodeRequest> for Request {
 }
 
 impl Request {
-    /// Wraps the result of [`NodeRequest::encode`] in its carrier.
+    /// Wraps an envelope, as [`NodeRequest::encode`] returns it, in a request.
     pub(crate) fn from_encoded(bytes: Bytes) -> Request {
         Request::QueryStale { query: bytes }
     }
@@ -125,7 +133,7 @@ impl Request {
         match self {
             Request::Propose(_) => Purpose::Command,
             Request::Query { .. } => Purpose::Read,
-            // An envelope contains a request for the node itself, unless it is an exchange with partitions.
+            // `is_of_records` holds for an exchange. Any other envelope contains a request to the node itself.
             Request::QueryStale { query } if envelope::is_envelope(query) && !self.is_of_records() => {
                 if matches!(Tagged::decode(query), Some(Tagged::Health)) {
                     Purpose::Health

@@ -12,8 +12,10 @@
 //! The id of a session, its *node epoch*, is the log index of the registration. So no two sessions have the same id,
 //! not even after the node was removed.
 //!
-//! The parameter `index` is the log index of the command. It becomes the version of the node record that the command
-//! changes.
+//! In a node record, `token` identifies the node's disk, `boot` its process, and `changed` is the record's version: the log
+//! index of the last command that changed it. The parameter `index` is the log index of the current command.
+//!
+//! A replica that may have lost data is *doubted*: it leaves the ISR and the eligible leader replicas (ELR, KIP-966).
 
 use super::command::Registration;
 use super::node::{NodeRecord, NodeState};
@@ -56,11 +58,11 @@ impl Metadata {
             // The process of the previous session may still be running.
             return Err(Refusal::NodeIsHere { node, boot: old_record.boot });
         }
-        // The state of the previous session decides whether the node may have lost records.
+        // The previous session has lost no data if it synced each write (`is_durable`) or shut down cleanly, on a sound disk.
         let has_kept_data = old_record.is_some_and(|old_record| {
             let has_same_disk = old_record.token == token && old_record.reason != FenceReason::Disk;
-            // `ended` is the session that the node has ended with a graceful shutdown, if any.
-            let has_shut_down_cleanly = registration.ended == current_epoch;
+            let cleanly_ended_epoch = registration.ended;
+            let has_shut_down_cleanly = cleanly_ended_epoch == current_epoch;
             has_same_disk && (old_record.is_durable || has_shut_down_cleanly)
         });
         let epoch = NodeEpoch::new(index.value());
@@ -73,7 +75,7 @@ impl Metadata {
             is_durable: registration.is_durable,
             state: NodeState::Fenced,
             reason: FenceReason::New,
-            // These two are set by the operator, so they outlive a session.
+            // The operator sets `is_draining` and `weight`, so they outlive a session.
             is_draining: old_record.is_some_and(|old_record| old_record.is_draining),
             weight: old_record.map_or(weight, |old_record| old_record.weight),
             rack: registration.rack.clone(),
@@ -82,7 +84,7 @@ impl Metadata {
         self.state.nodes.insert(node, record);
         self.deltas.push(Delta::Node(node));
         if !has_kept_data {
-            // The node was fenced, so it is in no ISR, but it may still be eligible for election.
+            // The node was fenced, so it is in no ISR, but it may still be in an ELR.
             for id in self.collect_partitions_of(node) {
                 let is_eligible =
                     self.partition(id).is_some_and(|partition| partition.eligible.contains(&node));
@@ -242,7 +244,7 @@ impl Metadata {
         self.partitions_of(node).collect()
     }
 
-    /// Removes a node from all ISRs. If it may have lost records, it is also no longer eligible for election.
+    /// Removes a node from all ISRs. If it may have lost data, it also leaves all ELRs.
     fn remove_from_isrs(&mut self, node: NodeId, cause: Why, may_have_lost_data: bool) {
         for id in self.collect_partitions_of(node) {
             let Some(partition) = self.partition(id) else { continue };

@@ -49,7 +49,7 @@ pub(super) struct Mailboxes {
     by_session: SortedMap<u64, Mailbox>,
     /// Questions without an answer.
     questions: SortedMap<RequestId, QuestionOrigin>,
-    /// Counter from which new mailboxes and questions take their numbers.
+    /// The highest number that was given to a mailbox or a question. They share this counter.
     last_number: u64,
     /// The [deadline](Mailbox::deadline) of each mailbox, with its session.
     timers: BTreeSet<(Instant, u64)>,
@@ -78,11 +78,11 @@ struct Mailbox {
     ready_bytes: usize,
     /// Bytes of the disk reads in progress.
     reserved_bytes: usize,
-    /// Reads that wait for a grant. The partitions get equal shares of the granted bytes.
+    /// Reads that wait for a grant, each as its partition and its question's ID. The partitions get equal shares of the granted bytes.
     queued_reads: FairQueue<PartitionId, (PartitionId, RequestId)>,
     /// Number of questions without an answer.
     unanswered_count: usize,
-    /// Number of [urgent](super::exchange::Question::is_urgent) questions without an answer.
+    /// Number of unanswered questions that are [urgent](super::exchange::Question::is_urgent): their answers are due soon.
     urgent_count: usize,
     /// Grant of the most recent exchange. It also limits the size of a read that was queued.
     last_grant_bytes: usize,
@@ -198,6 +198,7 @@ impl Mailboxes {
         }
         self.last_number += 1;
         let new_mailbox = || Mailbox { id: (node_epoch, self.last_number), ..Mailbox::default() };
+        // A grant of 0 would let the reply carry no answer at all.
         let granted_bytes = to_usize(exchange.bytes).clamp(1, GRANT_BYTES_MAX);
         let poll = LongPoll {
             request_id,
@@ -286,12 +287,13 @@ impl Mailboxes {
         answer: Result<Answer, PartitionRequestError>,
     ) -> Option<Result<Answer, PartitionRequestError>> {
         let Some(origin) = self.questions.remove(&request_id) else { return Some(answer) };
-        // Without its mailbox the answer is discarded.
+        // If the mailbox was dropped, `?` discards the answer.
         let mailbox = self.touch_mailbox(origin)?;
         mailbox.unanswered_count -= 1;
         if origin.is_urgent {
             mailbox.urgent_count -= 1;
         }
+        // The exchange of a produce request waits for this answer, unless it has had its reply already.
         for poll in mailbox.polls.iter_mut().filter(|poll| Some(poll.request_id) == origin.exchange_id) {
             poll.pending_batch_count -= 1;
         }
@@ -321,6 +323,8 @@ impl Mailboxes {
     }
 
     /// Queues a read of about `read_bytes` if its session has no unused grant, or other reads wait. Returns whether it was queued.
+    ///
+    /// `has_backlog` says that the consumer is reading a backlog of this partition.
     pub(super) fn queue_if_blocked(
         &mut self,
         request_id: RequestId,
@@ -333,7 +337,7 @@ impl Mailboxes {
             return false;
         }
         let expected_bytes = read_bytes.min(mailbox.last_grant_bytes);
-        // In the fair queue, a quiet partition overtakes the others. A partition with a backlog must not.
+        // In the fair queue, a *quiet* partition, which has had little traffic, overtakes the others. One with a backlog must not.
         let may_be_quiet = !has_backlog;
         let queued_read = (origin.partition, request_id);
         mailbox.queued_reads.push_with_hint(origin.partition, expected_bytes, queued_read, may_be_quiet);

@@ -3,7 +3,7 @@
 //! The invariants are implemented from these sources, independently of the code that they check.
 //!
 //! The ISR is `Partition::in_sync`, and `Partition::eligible` has the eligible leader replicas (ELR) of KIP-966. A node is
-//! *active* if it is registered and not fenced.
+//! *active* if it is registered and not fenced. A `node` of type `u64` is the value of a node ID.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +15,10 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Rule, Verdict, broken};
 
-/// Remembers the metadata of each node.
+/// Checks the metadata of each node, against the invariants and against what all nodes have had before.
 #[derive(Default)]
 pub struct MetadataRules {
-    /// Hash of the metadata after the command at each index.
+    /// Hash of the metadata after the command at each index, as first seen. All other nodes must match it.
     first_hashes: SortedMap<LogIndex, FirstHash>,
     /// Leader in each leader epoch; `None` for an epoch without a leader.
     leaders: SortedMap<(PartitionId, LeaderEpoch), Option<NodeId>>,
@@ -28,7 +28,7 @@ pub struct MetadataRules {
     unchecked_changes: SortedMap<u64, LogIndex>,
     /// Newest metadata of any node.
     newest: Option<IndexedMetadata>,
-    /// Hash of the metadata of each running node.
+    /// Hash of the metadata, by running node.
     current_hashes: SortedMap<u64, u64>,
     /// Whether there was a forced recovery, and the survivor's metadata was not checked yet.
     is_recovering: bool,
@@ -144,8 +144,8 @@ impl MetadataRules {
     /// active or a partition that is being reassigned has no leader.
     pub(crate) fn has_blocked_plan(&self, removed_nodes: &BTreeSet<u64>) -> bool {
         let Some(metadata) = self.newest() else { return false };
-        let has_ever_planned = metadata.last_plan().is_some();
-        if !has_ever_planned {
+        let has_ever_had_plan = metadata.last_plan().is_some();
+        if !has_ever_had_plan {
             return false;
         }
         let has_inactive_node = metadata.nodes().any(|(_, record)| record.state != NodeState::Active);
@@ -183,7 +183,10 @@ impl MetadataRules {
         }
         if let Some(plan) = metadata.plan() {
             let pending_change = plan.changes.iter().find(|change| {
-                metadata.partition(change.partition).is_some_and(|partition| partition.replicas != change.to)
+                let target_replicas = &change.to;
+                metadata
+                    .partition(change.partition)
+                    .is_some_and(|partition| partition.replicas != *target_replicas)
             });
             let current_partition = pending_change.and_then(|change| metadata.partition(change.partition));
             let is_complete = plan.is_complete;
@@ -231,11 +234,10 @@ fn describe_undrained_partition(metadata: &Metadata, removed_nodes: &BTreeSet<u6
         let could_move = |id: &PartitionId| {
             // Even without a topic, a partition needs one replica.
             let min_in_sync = metadata.topic(id.topic).map_or(1, |topic| usize::from(topic.spec.min_in_sync));
+            let Some(partition) = metadata.partition(*id) else { return false };
+            let needed_node_count = partition.replicas.len().max(min_in_sync);
             // Only a leader can supply a copy.
-            metadata.partition(*id).is_some_and(|partition| {
-                partition.leader.is_some()
-                    && partition.replicas.len().max(min_in_sync) <= accepting_node_count
-            })
+            partition.leader.is_some() && needed_node_count <= accepting_node_count
         };
         if let Some(id) = metadata.partitions_of(node).find(could_move) {
             return Some(format!("node {node} drains, or was removed, and still holds partition {id}"));
@@ -244,13 +246,14 @@ fn describe_undrained_partition(metadata: &Metadata, removed_nodes: &BTreeSet<u6
     None
 }
 
-/// Checks the replicas, the replicas in sync, the eligible replicas and the leader of a partition (KIP-966).
+/// Checks the replicas, the ISR, the ELR and the leader of a partition (KIP-966).
 fn check_partition(partition: &Partition, min_in_sync: u16, metadata: &Metadata) -> Result<(), &'static str> {
     let Partition { replicas, in_sync, eligible, leader, .. } = partition;
     let is_active =
         |node: &NodeId| metadata.node(*node).is_some_and(|record| record.state == NodeState::Active);
     let distinct_replicas: BTreeSet<&NodeId> = replicas.iter().collect();
-    if distinct_replicas.is_empty() || distinct_replicas.len() != replicas.len() {
+    let has_duplicates = distinct_replicas.len() != replicas.len();
+    if distinct_replicas.is_empty() || has_duplicates {
         return Err("its replicas are not different ones");
     }
     if !in_sync.iter().chain(eligible).all(|node| distinct_replicas.contains(node)) {

@@ -3,6 +3,10 @@
 //! [`Scenario::draw`] generates a scenario from a seed, and shrinking removes faults from it. The scenario keeps its
 //! seed, which still determines what the clients do and the details of each fault.
 //!
+//! A scenario's *shape* is the size, timing and load of its cluster. Its *fault plan* is a list of *windows*, each of which
+//! is a fault with a start and an end. A *trial* is a run in which every call must succeed. Times are in milliseconds,
+//! unless their names say otherwise.
+//!
 //! The *pure world* drives sans-IO nodes, and the *turmoil world* runs them over QUIC. Scenario files and their errors
 //! call an initial member a *founder*, and a joining node a *newcomer*.
 
@@ -77,13 +81,13 @@ impl Scenario {
         Scenario::draw_sized(seed, world, None, excluded_faults)
     }
 
-    /// Like [`Scenario::draw_without`], with a given number of nodes unless that is `None`.
+    /// Like [`Scenario::draw_without`], with `node_count` nodes. If it is `None`, the seed determines their number.
     ///
-    /// If the seed's [`Kind`] needs another number, the scenario is a short run instead.
+    /// If the seed's [`Kind`] needs another number of nodes, the scenario is a short run instead.
     ///
     /// # Panics
     ///
-    /// Panics if that number is 0, or above [`Scenario::nodes_max`].
+    /// Panics if `node_count` is 0, or above [`Scenario::nodes_max`].
     pub fn draw_sized(
         seed: u64,
         world: WorldKind,
@@ -94,6 +98,7 @@ impl Scenario {
             node_count.is_none_or(|node_count| (1..=Scenario::nodes_max(world)).contains(&node_count)),
             "{node_count:?} nodes"
         );
+        // The variant selects a case within the kind of run, such as the procedure that an operator follows.
         let (kind, variant) = Kind::of(seed, world);
         let mut scenario = Scenario::draw_of_kind(seed, world, kind, variant, node_count, excluded_faults);
         if node_count.is_some_and(|node_count| node_count != scenario.shape.nodes) {
@@ -105,7 +110,7 @@ impl Scenario {
 
     /// Returns the largest number of nodes that a world can run.
     pub fn nodes_max(world: WorldKind) -> u64 {
-        // The turmoil world has no large runs. A scale-up adds one node to the largest other shape.
+        // The turmoil world has no large runs. Its largest cluster has `NODES_MAX` nodes and one that a scale-up adds.
         if world == WorldKind::Pure { NODES_MAX_LARGE } else { NODES_MAX + 1 }
     }
 
@@ -137,6 +142,7 @@ impl Scenario {
             shape.enable_everything(&mut stream("everything"));
         }
         shape.draw_conditions(&mut stream("conditions"));
+        // An ordinary run resembles production.
         if scale == Scale::Ordinary {
             shape.use_defaults(&mut stream("defaults"));
         } else {
@@ -170,7 +176,7 @@ impl Scenario {
         // An *embedder* is an application that embeds a node, uses that node's client, and shuts it down under load.
         shape.has_embedder = match shape.trial {
             Some(Trial::Graceful) => true,
-            // Its node may have a lasting fault, and then need not serve its own client.
+            // The embedder's node may have a lasting fault, and then need not serve its own client.
             Some(Trial::Lasting) => false,
             None => !shape.is_large() && stream("embedder").chance(1, 8),
         };
@@ -261,6 +267,7 @@ impl Scenario {
         if let Some((knob, min)) = shape.knob_below_minimum() {
             return invalid(format!("the knob {knob:?} must be at least {min}"));
         }
+        // The think time of clients, and the latencies of messages and of writes, as half-open ranges.
         let time_ranges = [shape.think, shape.message_micros, shape.write_micros];
         if let Some((low, high)) = time_ranges.into_iter().find(|(low, high)| low >= high) {
             return invalid(format!("the range from {low} to {high} is empty"));
@@ -269,9 +276,10 @@ impl Scenario {
         if !phase_ends.is_sorted() {
             return invalid("faults_until, quorum_until, work_until and ends must not decrease".to_owned());
         }
-        let positive_values =
+        // One in `slow_write_in` writes is slow, and takes up to `slow_write`.
+        let must_be_positive =
             [shape.clients, shape.shared_keys, shape.slow_write_in, shape.slow_write, shape.value_bytes_max];
-        if positive_values.contains(&0) {
+        if must_be_positive.contains(&0) {
             return invalid("a count or size in the shape is zero".to_owned());
         }
         self.check_upper_limits()
@@ -279,14 +287,16 @@ impl Scenario {
 
     fn check_upper_limits(&self) -> Result<(), ScenarioError> {
         let shape = &self.shape;
-        let (_, think_time_max) = shape.think;
+        let Shape {
+            think: (_, think_time_max), patience: client_timeout, distance: remote_site_delay, ..
+        } = *shape;
         let times_ms = [
             shape.replace_after,
             shape.election_max,
-            shape.patience,
+            client_timeout,
             think_time_max,
             shape.slow_write,
-            shape.distance,
+            remote_site_delay,
             shape.ends,
         ];
         if times_ms.into_iter().any(|time_ms| time_ms > TIME_MAX_MS) {
@@ -294,6 +304,7 @@ impl Scenario {
         }
         let delays = [shape.message_micros, shape.write_micros];
         let has_excessive_delay = delays.into_iter().any(|(_, max_micros)| max_micros > TIME_MAX_MS * 1000);
+        // The pace is a factor by which clients lengthen their pauses.
         if has_excessive_delay || shape.clients > 1000 || shape.pace > 1000 {
             return invalid(
                 "more than 1000 clients, a pace above 1000, or a delay longer than an hour".to_owned(),
@@ -309,6 +320,7 @@ impl Scenario {
                 "more than 100 group members, a stall above a second, or records above 1 MB".to_owned(),
             );
         }
+        // `waiting` limits the number of pending requests.
         if shape.record_limits.is_some_and(|limits| limits.unwritten_bytes == 0 || limits.waiting == 0) {
             return invalid("a limit for records is zero".to_owned());
         }

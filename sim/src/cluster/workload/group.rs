@@ -1,7 +1,8 @@
 //! The members of a consumer group, with each delivery guarantee of the manual.
 //!
 //! Members start late, leave and rejoin, crash, take their records in small batches, and sometimes need longer for their
-//! records than a rebalance allows. When the work is over, they continue until the group has processed its backlog.
+//! records than a rebalance allows. When the other programs stop (*the work is over*), the members continue until the group
+//! has processed its backlog, which is [`Phase::Drained`].
 
 use core::time::Duration;
 use std::sync::{Arc, Mutex};
@@ -28,6 +29,10 @@ use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::kit::runtime::choice::pick;
 
+/// The traffic in whose idle period the members pause: their commits go through the Raft log.
+const GROUP_TRAFFIC: Traffic = Traffic::Log;
+/// The largest batch that a member asks for, in records.
+const LARGE_BATCH_RECORDS: usize = 500;
 /// Time that a member has for the records of a partition that is being revoked.
 const REVOCATION_TIMEOUT: Duration = Duration::from_millis(800);
 
@@ -64,7 +69,7 @@ struct PartitionRow {
 }
 
 impl ExternalDatabase {
-    /// Stores an owner's fencing token, and `new_position` if there is one. Returns the position that the row then has.
+    /// Stores the fencing token of a partition's owner, and `new_position` if there is one. Returns the row's position afterwards.
     /// Fails for a former owner.
     fn update(
         &self,
@@ -121,14 +126,16 @@ impl Plan {
             }));
             // A group that begins at the end would skip the backlog.
             if self.starts_late && !self.begins_at_end {
-                actor.wait_until(actor.shape().faults_until / 2).await;
+                let middle_of_faults_ms = actor.shape().faults_until / 2;
+                actor.wait_until(middle_of_faults_ms).await;
             }
             while actor.phase() < Phase::Drained {
                 let restart_delay_ms_max = if actor.is_work_over() { 300 } else { 1500 };
                 sleep(actor.random_millis(100, restart_delay_ms_max)).await;
-                actor.wait_while_idle(Traffic::Log).await;
+                actor.wait_while_idle(GROUP_TRAFFIC).await;
                 let client = actor.start_program();
-                if let Some(manager) = open_manager(&actor, &client, Phase::Drained).await {
+                let give_up_phase = Phase::Drained;
+                if let Some(manager) = open_manager(&actor, &client, give_up_phase).await {
                     self.participate(&actor, &client, manager).await;
                 }
             }
@@ -144,9 +151,9 @@ impl Plan {
             hand_over_within: REVOCATION_TIMEOUT,
             ..GroupSettings::default()
         });
-        let random_records_max = actor.pick([4, 20, 500]).expect("there are three");
+        let random_records_max = actor.pick([4, 20, LARGE_BATCH_RECORDS]).expect("there are three");
         // Once the work is over, large batches drain the backlog.
-        options.records_max = if actor.is_work_over() { 500 } else { random_records_max };
+        options.records_max = if actor.is_work_over() { LARGE_BATCH_RECORDS } else { random_records_max };
         // A member that stalls in `process` exceeds this interval.
         options.poll_interval_max = actor.one_in(3).then_some(REVOCATION_TIMEOUT * 3 / 2);
         if self.guarantee != Guarantee::ExternalStore {
@@ -176,17 +183,18 @@ impl Plan {
         let Ok(mut member) = actor.call_needing(group_needs(), join_request).await else { return };
         let mut last_batch: Option<ProcessedBatch> = None;
         // The member leaves for an idle period, but stays after the work is over to drain the backlog.
-        while actor.is_active(Traffic::Log) || actor.is_work_over() {
-            // The next call marks the last batch as processed. The checkers then expect its position to be committed, so
-            // it is reported only if the member has stayed well within the revocation timeout.
+        while actor.is_active(GROUP_TRAFFIC) || actor.is_work_over() {
+            // The next call marks the last batch as processed. A report makes the checkers expect the commit of that batch, so
+            // the member reports only if it has stayed well within the revocation timeout.
             if let Some(ProcessedBatch { received_at, position }) = last_batch.take()
                 && received_at.elapsed() < REVOCATION_TIMEOUT / 8
                 && self.guarantee == Guarantee::AtLeastOnce
             {
+                let last_raft_index = actor.progress().last_index;
                 actor.report(WorkloadEvent::Delivered(GroupReport::Finished {
                     member: member_name.clone(),
                     position,
-                    at: actor.progress().last_index,
+                    at: last_raft_index,
                 }));
             }
             let next_batch = actor.call_needing(group_needs(), member.next_before_end());
@@ -221,8 +229,8 @@ impl Plan {
         }
     }
 
-    /// Processes all records of a batch, or its first ones. Returns the position after them, or `None` if the commit is
-    /// rejected.
+    /// Processes all records of a batch, or its first ones. Returns the position after them, or `None` if the batch is
+    /// empty or the commit is rejected.
     async fn process(
         &self,
         actor: &Actor,
@@ -244,6 +252,7 @@ impl Plan {
             batch.records.truncate(partial_count);
         }
         let end_offset = batch.records.last()?.offset.next();
+        // The position from which the record at `end_offset` is read next.
         let position = batch.position.before(end_offset);
         let processing_outcome = match self.commit(actor, member, &batch, end_offset, is_partial).await {
             Ok(processing_outcome) => processing_outcome,
@@ -269,6 +278,8 @@ impl Plan {
     }
 
     /// Stores the position after the records of a batch that lie before `end_offset`, in the way that the guarantee demands.
+    ///
+    /// With `is_partial`, it uses the methods that take an offset, even if `end_offset` is the end of the received batch.
     async fn commit(
         &self,
         actor: &Actor,
@@ -299,7 +310,8 @@ impl Plan {
             }
             Guarantee::ExternalStore => {
                 let position = batch.position.before(end_offset);
-                if self.database.update(partition.number, batch.token, Some(position)).is_err() {
+                let fencing_token = batch.token;
+                if self.database.update(partition.number, fencing_token, Some(position)).is_err() {
                     return Err(GroupFailure::Lost);
                 }
             }
@@ -316,6 +328,7 @@ impl Plan {
             actor.call_ignoring_result(client.transact(&eviction)).await;
             return;
         }
+        // The operator deletes all positions, or resets that of the first partition.
         let partition_number = 0;
         if actor.one_in(3) {
             actor.call_ignoring_result(positions.delete()).await;

@@ -1,4 +1,7 @@
 //! Heals the network, and checks the liveness rules. Mistakes in the nodes' configurations are not corrected.
+//!
+//! The *fleet* is all hosts. Their nodes may have formed several clusters, each with its own *lineage*: a cluster ID and a
+//! generation.
 
 use std::collections::BTreeSet;
 
@@ -19,6 +22,7 @@ const COMMIT_TIMEOUT_MILLIS: u64 = 2000;
 /// Version of the state machine in a cluster that has recorded none.
 const DEFAULT_VERSION: u16 = 1;
 
+/// Ends network partitions and DNS faults. Panics unless the liveness rules hold soon afterwards.
 pub(super) fn heal(fleet: &mut Fleet) {
     fleet.isolated_hosts.clear();
     fleet.reset_dns();
@@ -44,9 +48,10 @@ fn probe_leaders(fleet: &mut Fleet) -> Option<String> {
     let mut serving_leaders = Vec::new();
     for (host, request_id) in proposals {
         let Some(process) = fleet.processes.running.get(&host) else { continue };
-        let version_in_force =
-            process.machine.cluster_state().rules().map_or(DEFAULT_VERSION, |rules| rules.version);
-        let supports_version = fleet.installations[&host].binary.rules.versions().contains(&version_in_force);
+        // In the library, *rules* are the name and the versions of a state machine.
+        let recorded_rules = process.machine.cluster_state().rules();
+        let version_in_force = recorded_rules.map_or(DEFAULT_VERSION, |rules| rules.version);
+        let supported_versions = fleet.installations[&host].binary.rules.versions();
         match fleet.replies.get(&request_id) {
             Some(Reply::Done { .. }) => {
                 fleet.history.marks.add(Mark::Served, 1);
@@ -56,7 +61,7 @@ fn probe_leaders(fleet: &mut Fleet) -> Option<String> {
                 fleet.history.marks.add(Mark::Yielded, 1)
             }
             // A binary that lacks the version in force cannot serve.
-            _ if !supports_version => {}
+            _ if !supported_versions.contains(&version_in_force) => {}
             reply => return Some(format!("the leader on host {host} replies {reply:?}")),
         }
     }
@@ -73,11 +78,11 @@ fn probe_leaders(fleet: &mut Fleet) -> Option<String> {
 
 /// Returns whether the nodes on two hosts belong to different clusters, and must have noticed each other.
 fn are_conflicting_clusters(fleet: &Fleet, host: HostNumber, peer_host: HostNumber) -> bool {
-    // Injected messages can displace what a node remembers about its peers.
+    // Injected messages from *strangers*, which run on no host, can displace what a node remembers about its peers.
     if !fleet.is_linked(host, peer_host) || fleet.has_injected_strangers {
         return false;
     }
-    // A recovered cluster may take any unknown ID for a member that it has lost.
+    // After a forced recovery, a cluster may mistake any unknown ID for a member that it has lost.
     if is_recovered(fleet, host) || is_recovered(fleet, peer_host) {
         return false;
     }
@@ -85,7 +90,7 @@ fn are_conflicting_clusters(fleet: &Fleet, host: HostNumber, peer_host: HostNumb
     are_different_clusters && accepts_peer(fleet, host, peer_host) && accepts_peer(fleet, peer_host, host)
 }
 
-/// Returns whether a node's log has been through a recovery, which makes its index jump beyond `u32::MAX`.
+/// Returns whether a node's log has been through a forced recovery, which makes its index jump beyond `u32::MAX`.
 fn is_recovered(fleet: &Fleet, host: HostNumber) -> bool {
     fleet.node(host).indexes().is_some_and(|indexes| indexes.last.value() > u64::from(u32::MAX))
 }
@@ -120,7 +125,8 @@ fn find_member_violation(fleet: &Fleet) -> Option<String> {
             .filter(|peer_host| can_share_quorum(fleet, *host, *peer_host))
             .map(|peer_host| fleet.node(peer_host).id())
             .collect();
-        let is_leaderless = node.standing().is_some_and(|soft_state| soft_state.leader.is_none());
+        let soft_state = node.standing();
+        let is_leaderless = soft_state.is_some_and(|soft_state| soft_state.leader.is_none());
         if membership.is_quorum(&agreeing_nodes) && is_leaderless {
             return Some(format!("host {host} has a quorum, but no leader: {:?}", node.status().peers));
         }
@@ -142,15 +148,16 @@ fn can_share_quorum(fleet: &Fleet, host: HostNumber, peer_host: HostNumber) -> b
 
 /// Returns whether the peer follows a leader with another state machine, whose log the node on `host` must refuse.
 fn follows_incompatible_leader(fleet: &Fleet, host: HostNumber, peer_host: HostNumber) -> bool {
-    let followed_id = fleet.node(peer_host).standing().and_then(|soft_state| soft_state.leader);
+    let peer_soft_state = fleet.node(peer_host).standing();
+    let peer_leader_id = peer_soft_state.and_then(|soft_state| soft_state.leader);
     let binary = &fleet.installations[&host].binary;
     fleet.leader_hosts().into_iter().any(|leader_host| {
-        let is_followed = followed_id == Some(fleet.node(leader_host).id());
+        let is_followed = peer_leader_id == Some(fleet.node(leader_host).id());
         is_followed && !binary.has_compatible_name(&fleet.installations[&leader_host].binary)
     })
 }
 
-/// Returns whether a node's directory lists the peer, and no other node, at the peer's address.
+/// Returns whether the member directory on `host` lists the peer, and no other node, at the peer's address.
 fn knows_address(fleet: &Fleet, host: HostNumber, peer_host: HostNumber) -> bool {
     let directory = fleet.node(host).cluster_state().directory();
     let nodes_at_address: Vec<_> = directory

@@ -16,7 +16,7 @@ use crate::cluster::world::identities::{Holder, authority, credentials};
 use crate::components::MarkCounts;
 use crate::kit::runtime::choice::{below, pick};
 
-/// The PEM sections of the three files of a holder: those of the trusted CA, of its certificates, and of its keys.
+/// The PEM sections of three files: the trusted CA, the holder's certificates, and the holder's keys.
 type PemFiles = [Vec<String>; FILE_COUNT];
 
 const FILE_COUNT: usize = 3;
@@ -28,6 +28,10 @@ const KEY_FILE: usize = 2;
 const OWN_CA: usize = 0;
 const OTHER_CA: usize = 1;
 
+// Numbers of the certificates of one principal. The one with the higher number expires later.
+const OLD_CERTIFICATE: u64 = 1;
+const LATEST_CERTIFICATE: u64 = 2;
+
 const BYTE_ORDER_MARK: char = '\u{feff}';
 /// The mode of a file that only its owner can read and write.
 const PRIVATE_MODE: u32 = 0o600;
@@ -37,9 +41,8 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let path = |name: &str| directory.path().join(name);
     let read_text = |name: &str| fs::read_to_string(path(name)).expect("a file that was written");
     let principal = pick(rng, &["node-1", "a.client", "b.operator"]).parse().expect("a principal");
-    // The certificate with the higher number expires later.
-    let old_credentials = credentials(Holder { principal, certificate: 1 }, OWN_CA);
-    let latest_credentials = credentials(Holder { principal, certificate: 2 }, OWN_CA);
+    let old_credentials = credentials(Holder { principal, certificate: OLD_CERTIFICATE }, OWN_CA);
+    let latest_credentials = credentials(Holder { principal, certificate: LATEST_CERTIFICATE }, OWN_CA);
     write_authority(directory.path());
 
     let mut files: PemFiles = [vec![read_text("ca.pem")], Vec::new(), Vec::new()];
@@ -49,6 +52,7 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     } else {
         vec![&latest_credentials]
     };
+    // The library writes the credentials, and the files that it has written supply the PEM sections.
     for written_credentials in credentials_to_write {
         overwrite_credentials(rng, written_credentials, &path("own.pem"), &path("own.key"));
         files[CERTIFICATE_FILE].push(read_text("own.pem"));
@@ -75,17 +79,14 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
         loaded_credentials == latest_credentials && loaded_credentials != old_credentials,
         "{file_names:?} were read as other credentials"
     );
-    assert_eq!(
-        CertificateId::read(&certificate_path).is_err(),
-        includes_old_credentials,
-        "an ID must name one certificate"
-    );
+    let is_id_ambiguous = CertificateId::read(&certificate_path).is_err();
+    assert_eq!(is_id_ambiguous, includes_old_credentials, "an ID must name one certificate");
 
     // Credentials that trust a second CA are not equal to the original ones.
-    let foreign_credentials = credentials(Holder { principal, certificate: 2 }, OTHER_CA);
+    let foreign_credentials = credentials(Holder { principal, certificate: LATEST_CERTIFICATE }, OTHER_CA);
     assert!(loaded_credentials != loaded_credentials.clone().trusting(&foreign_credentials));
 
-    // The path is a missing file, a directory, or a link to itself. None can be read, and only the first can be written.
+    // The path is a missing file, a directory, or a link to itself. Only the missing file can be written.
     let unreadable_path = directory.path().join(pick(rng, &["absent", ".", "loop"]));
     std::os::unix::fs::symlink("loop", path("loop")).expect("a writable directory");
     assert!(
@@ -95,7 +96,7 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let is_written = loaded_credentials.write(&unreadable_path, &unreadable_path).is_ok();
     assert_eq!(is_written, unreadable_path.ends_with("absent"), "writing {unreadable_path:?}");
 
-    // A service may read its file through a link, which must survive when all parts are written to the file of the key.
+    // A service may read the key file through a link. The link must still work after that file is overwritten.
     let link_path = path("link");
     let create_link = if rng.chance(1, 2) { fs::hard_link } else { std::os::unix::fs::symlink };
     create_link(key_path.clone(), link_path.clone()).expect("a writable directory");
@@ -107,7 +108,7 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     );
 }
 
-/// Returns the sections of all files that are saved as `wanted_name`.
+/// Returns the sections of all `files` whose entry in `file_names` is `wanted_name`.
 fn sections_named(files: &PemFiles, file_names: [&str; FILE_COUNT], wanted_name: &str) -> Vec<String> {
     let mut sections = Vec::new();
     for (file_name, file) in file_names.into_iter().zip(files) {
@@ -144,6 +145,7 @@ fn overwrite_credentials(
     assert_eq!(actual_mode, expected_mode, "the mode of a key");
 }
 
+/// Damages the files in one way that makes them unusable.
 fn damage(rng: &mut Stream, files: &mut PemFiles) {
     match rng.below(3) {
         // A file is empty.
@@ -164,9 +166,10 @@ fn replace_in_sections(sections: &mut [String], original: &str, replacement: &st
 /// Writes PEM sections in a random order, with the line breaks and the encoding of a random editor.
 pub(super) fn save_pem(rng: &mut Stream, path: &Path, mut sections: Vec<String>) {
     sections.sort_by_cached_key(|_| rng.draw());
-    // The last kind indents the lines, as in text that was pasted from YAML.
+    // The last line break indents the lines, as in text that was pasted from YAML.
     let line_break = *pick(rng, &["\n", "\r\n", "\r", "\n    "]);
     let text = sections.concat().replace('\n', line_break);
+    // UTF-8 with a byte order mark, UTF-16 with one, or plain UTF-8.
     let bytes = match rng.below(3) {
         0 => format!("{BYTE_ORDER_MARK}{text}").into_bytes(),
         1 => format!("{BYTE_ORDER_MARK}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),

@@ -1,4 +1,6 @@
 //! Damages snapshots of the metadata. Decoding must accept exactly those that are still consistent.
+//!
+//! In the terms of KIP-966, a partition's `in_sync` is the ISR, `eligible` the ELR, and `doubted` the last known ELR.
 
 use std::collections::BTreeSet;
 
@@ -23,6 +25,7 @@ struct Snapshot {
     feature_level: u16,
     nodes: SortedMap<NodeId, NodeRecord>,
     topics: SortedMap<TopicId, Topic>,
+    /// The index of the topics by name.
     names: SortedMap<String, TopicId>,
     plan: Option<ActivePlan>,
     last_plan: Option<PlanId>,
@@ -37,8 +40,9 @@ pub(super) fn check_damaged(rng: &mut Stream, metadata: &Metadata) -> bool {
     let mut snapshot: Snapshot = codec::decode_state(&codec::encode(metadata)).expect("the same encoding");
     snapshot.damage(rng);
     let error = codec::decode_state::<Metadata>(&codec::encode(&snapshot)).err();
-    assert_eq!(error.is_none(), snapshot.is_consistent(), "{error:?} for {:?}", snapshot.topics);
-    error.is_none()
+    let is_accepted = error.is_none();
+    assert_eq!(is_accepted, snapshot.is_consistent(), "{error:?} for {:?}", snapshot.topics);
+    is_accepted
 }
 
 impl Snapshot {
@@ -46,10 +50,12 @@ impl Snapshot {
     fn damage(&mut self, rng: &mut Stream) {
         let mut partitions = self.topics.values_mut().flat_map(|topic| &mut topic.partitions);
         let Some(partition) = partitions.nth(random_below(rng, 4)) else {
+            // There are too few partitions, so a name is pointed at a topic that does not exist.
             let unknown_topic = TopicId::new(0);
             self.names.insert(format!("topic{}", rng.below(4)), unknown_topic);
             return;
         };
+        // Each arm changes one field. The last one is twice as likely as the others.
         match rng.below(10) {
             0 => _ = self.nodes.remove(&random_node(rng)),
             1 => partition.replicas = random_nodes(rng),
@@ -80,7 +86,6 @@ impl Snapshot {
     }
 
     fn is_valid_partition(&self, topic: &Topic, partition: &Partition) -> bool {
-        // In the terms of KIP-966, `in_sync` is the ISR, `eligible` the ELR, and `doubted` the last known ELR.
         let Partition { replicas, in_sync, eligible, doubted, .. } = partition;
         let is_active =
             |node| self.nodes.get(node).is_some_and(|node_record| node_record.state == NodeState::Active);
@@ -88,7 +93,7 @@ impl Snapshot {
         let listed_nodes = replica_lists.concat();
         let has_valid_leader = match partition.leader {
             Some(leader) => in_sync.contains(&leader),
-            // An active replica in either list would have been elected.
+            // An active replica in the ISR or the ELR would have been elected.
             None => !in_sync.iter().chain(eligible).any(is_active),
         };
         let has_valid_replicas =
@@ -98,7 +103,8 @@ impl Snapshot {
         let lists_no_node_twice = BTreeSet::from_iter(&listed_nodes).len() == listed_nodes.len();
         let has_valid_lists = are_lists_sorted && lists_only_replicas && lists_no_node_twice;
         let is_under_min_isr = in_sync.len() < usize::from(topic.spec.min_in_sync);
-        let has_valid_isr = in_sync.iter().all(is_active) && (eligible.is_empty() || is_under_min_isr);
+        let has_valid_isr = in_sync.iter().all(is_active);
+        let has_valid_elr = eligible.is_empty() || is_under_min_isr;
         let has_valid_epoch = partition.epoch.value() <= PARTITION_EPOCH_MAX;
         let has_valid_reassignment = partition.reassignment.as_ref().is_none_or(|reassignment| {
             let involved_nodes =
@@ -111,12 +117,13 @@ impl Snapshot {
             && has_valid_replicas
             && has_valid_lists
             && has_valid_isr
+            && has_valid_elr
             && has_valid_epoch
             && has_valid_reassignment
     }
 }
 
-/// Returns some of the replicas in ascending order, sometimes followed by any node.
+/// Returns a sorted subset of the replicas. One time in four, it appends a random node, which may make the list invalid.
 fn random_subset(rng: &mut Stream, replicas: &[NodeId]) -> Vec<NodeId> {
     let mut nodes = replicas.to_vec();
     nodes.retain(|_| rng.chance(1, 2));

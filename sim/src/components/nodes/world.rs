@@ -30,12 +30,13 @@ pub(super) struct World {
     pub(super) rng: Stream,
     /// The clock and the running processes.
     pub(super) processes: Processes<NodeId, Application>,
+    /// The unfinished work of each node's process.
     pub(super) backlogs: SortedMap<NodeId, Backlog>,
     disks: SortedMap<NodeId, Disk>,
     pub(super) packets_in_flight: VecDeque<Packet>,
     /// Number of processes that were started. It seeds the next process.
     start_count: u64,
-    /// Whether a node may raise an alarm about an impossible message, because the current input may be misdirected.
+    /// Whether a node may raise an alarm about an impossible message, because the current input may be meant for another node.
     pub(super) tolerates_alarms: bool,
     pub(super) settings: Settings,
     pub(super) checker: Checker,
@@ -49,10 +50,12 @@ pub(super) struct Packet {
     pub(super) bytes: Vec<u8>,
 }
 
-/// The work that waits for the other threads of a node. The steps of a run decide when it is done.
+/// The work that a node has handed to its other threads. It waits until the simulation chooses to complete it.
 #[derive(Default)]
 pub(super) struct Backlog {
+    /// Operations on the disk.
     pub(super) tasks: VecDeque<StoreTask>,
+    /// Computations, such as encoding a snapshot.
     pub(super) jobs: VecDeque<NodeJob>,
 }
 
@@ -79,7 +82,8 @@ impl World {
             world.start_process(node).expect("an empty disk is sound");
         }
         // Usually begin with a leader, since random steps would need most of a fuzzer's input to elect one.
-        if !world.rng.chance(1, 4) {
+        let starts_cold = world.rng.chance(1, 4);
+        if !starts_cold {
             world.warm_up();
         }
         world
@@ -105,7 +109,7 @@ impl World {
         Ok(())
     }
 
-    /// Runs the cluster without faults.
+    /// Runs the cluster without faults for [`WARM_UP_DURATION`].
     fn warm_up(&mut self) {
         while self.processes.now < Instant::ORIGIN + WARM_UP_DURATION {
             if let Some(Packet { from, to, bytes }) = self.packets_in_flight.pop_front() {
@@ -189,8 +193,8 @@ impl World {
             assert!(self.checker.corrupts_messages, "what an honest node wrote makes no sense: {error}");
             // As in production, the node gets an empty store that records the damage of the previous one.
             let mut disk = Disk::default();
-            let damage_marker =
-                WriteBatch { standing: Some(FormationState::Damaged), ..WriteBatch::default() };
+            let formation_state = Some(FormationState::Damaged);
+            let damage_marker = WriteBatch { standing: formation_state, ..WriteBatch::default() };
             disk.write(&damage_marker).expect("memory does not fail");
             self.disks.insert(node, disk);
             self.start_process(node).expect("an empty disk is sound");
@@ -230,6 +234,7 @@ impl Driver for World {
                 }
                 self.checker.check_message(node, &message.into());
             }
+            // A connection to one of the three nodes succeeds immediately.
             NodeOutput::Dial(address) => {
                 if let Some(peer) = recipient(&Peer::Address(address)) {
                     self.processes.handle(node, link_up_input(peer));

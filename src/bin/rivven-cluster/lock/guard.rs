@@ -41,8 +41,8 @@ use crate::signals::Signals;
 
 /// Interval at which the guard checks that its parent still runs, for systems without a parent death signal.
 const PARENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Time after the command's exit at which the guard lists the descendants that still run.
-const NOTICE_DELAY: Duration = Duration::from_secs(2);
+/// Time after the command's exit at which the guard reports the descendants that still run.
+const REPORT_DELAY: Duration = Duration::from_secs(2);
 
 /// Run the command of `lock`, and wait for all its descendants.
 #[derive(clap::Args)]
@@ -62,6 +62,7 @@ struct CommandExit {
     at: Instant,
 }
 
+/// Runs the command, and returns its exit code once all descendants have exited.
 pub async fn guard(options: &GuardOptions) -> Result<ExitCode, Failure> {
     adopt_orphans()?;
     request_parent_death_signal()?;
@@ -99,11 +100,13 @@ pub async fn guard(options: &GuardOptions) -> Result<ExitCode, Failure> {
                 }
             }
         }
+        // An orphaned process gets another parent.
         let has_parent_exited = getppid() != parent_pid;
         if has_parent_exited {
             signal_descendants(own_pid, Signal::KILL);
         }
-        if command_exit.is_some_and(|exit| exit.at.elapsed() >= NOTICE_DELAY) && !has_reported_descendants {
+        let is_report_due = command_exit.is_some_and(|exit| exit.at.elapsed() >= REPORT_DELAY);
+        if is_report_due && !has_reported_descendants {
             has_reported_descendants = true;
             let remaining_processes = format_process_ids(&descendants(own_pid));
             eprintln!(
@@ -118,7 +121,7 @@ pub async fn guard(options: &GuardOptions) -> Result<ExitCode, Failure> {
     }
 }
 
-/// Asks the system for a signal when the parent of this process ends.
+/// Asks Linux for a SIGTERM when the parent of this process exits. The signal only wakes the guard.
 fn request_parent_death_signal() -> io::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(Signal::TERM))?;

@@ -60,7 +60,7 @@ const CRITICAL_ALERTS: &[Alert] = &[
     },
     Alert {
         name: "RivvenCertificateExpires",
-        // Fires if less than six hours remain. `> 0` leaves out nodes that report no expiry.
+        // Fires if less than six hours remain. `> 0` leaves out nodes that report 0, for no expiry.
         //
         // `unless` exempts a short-lived certificate that was renewed within the last six hours, as long as more than a quarter
         // of its lifetime remains. `max_over_time` of the remaining time estimates that lifetime.
@@ -77,7 +77,7 @@ const CRITICAL_ALERTS: &[Alert] = &[
         // An alarm is a received message that violates Raft safety.
         conditions: &[
             "increase(rivven_alarms_total[15m]) > 0",
-            // `increase` misses an alarm before the first scrape, as after a start on old data. 900 s is its window.
+            // `increase` misses an alarm before the first scrape, as after a start on old data. 900 s are the same 15 minutes.
             "rivven_alarms_total > 0 and rivven_uptime_seconds < 900",
         ],
         pending_period: "0s",
@@ -88,6 +88,7 @@ const CRITICAL_ALERTS: &[Alert] = &[
         name: "RivvenSplitBrain",
         conditions: &[
             "increase(rivven_duplicate_ids_total[15m]) > 0",
+            // `increase` misses a duplicate before the first scrape.
             "rivven_duplicate_ids_total > 0 and rivven_uptime_seconds < 900",
             // An independent cluster is a test system that was made with `--independent`. It causes only a warning.
             "rivven_problems{kind=\"other_cluster\"} > 0 unless ignoring (kind) rivven_independent_cluster == 1",
@@ -130,8 +131,9 @@ const WARNING_ALERTS: &[Alert] = &[
         name: "RivvenPeerUnreachable",
         conditions: &[
             "rivven_has_leader == 0",
-            // A problem keeps the node out of its cluster, or two clusters share a name.
+            // A problem keeps the node out of its cluster.
             "rivven_refused == 1",
+            // The node has found a test system with the name of its cluster.
             "rivven_independent_cluster == 1",
             "max by (job) (rivven_address_conflicts) > 0",
             "max by (job, instance) (rivven_problems{kind=~\"unreachable|unanswered|gossip_blocked\"}) > 0",
@@ -185,6 +187,7 @@ const WARNING_ALERTS: &[Alert] = &[
     Alert {
         name: "RivvenCertificateNotRenewed",
         conditions: &[
+            // Less than seven days remain, and there was no renewal in the last seven.
             "(rivven_certificate_expires_timestamp_seconds > 0) - time() < 7 * 86400 and \
              increase(rivven_certificates_renewed_total[7d]) == 0",
             "rivven_certificates_invalid == 1",
@@ -223,7 +226,7 @@ const WARNING_ALERTS: &[Alert] = &[
     },
 ];
 
-/// Returns the rules as YAML, for the scrape job with this name.
+/// Returns a Prometheus rule file in YAML, for the scrape job named `job`.
 pub fn rules(job: &str) -> String {
     let mut yaml = "groups:\n  - name: rivven\n    rules:\n".to_owned();
     for (severity, alerts) in [("critical", CRITICAL_ALERTS), ("warning", WARNING_ALERTS)] {

@@ -1,4 +1,6 @@
 //! `salvage`: reads the intact parts of a damaged data directory.
+//!
+//! A node *quarantines* damaged files by renaming them to `damaged.NUMBER.*`. The other files are the *live* ones.
 
 use std::path::PathBuf;
 
@@ -13,7 +15,7 @@ use crate::offline::DataDirOptions;
 use crate::output::Failure;
 use crate::plural::counted_are;
 
-/// The quarantine number of single damaged segments. Quarantines of a whole store are numbered from 1.
+/// The `NUMBER` of segments that were quarantined individually. Quarantines of a whole store are numbered from 1.
 const SINGLE_SEGMENT_QUARANTINE: u64 = 0;
 
 /// Approximate number of bytes of records per read.
@@ -48,9 +50,10 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), Failure> {
     // `look` opens the directory read-only.
     let folder = SystemFolder::look(&data_dir)?;
     let latest_quarantine = folder.list()?.iter().filter_map(|file_name| quarantine_number(file_name)).max();
-    let file_prefix = match (options.damaged, latest_quarantine) {
+    let SalvageOptions { damaged: requested_quarantine, present: wants_live_files, .. } = *options;
+    let file_prefix = match (requested_quarantine, latest_quarantine) {
         (Some(number), _) => format!("damaged.{number}."),
-        (None, Some(number)) if number != SINGLE_SEGMENT_QUARANTINE && !options.present => {
+        (None, Some(number)) if number != SINGLE_SEGMENT_QUARANTINE && !wants_live_files => {
             format!("damaged.{number}.")
         }
         // The live files have no prefix.
@@ -98,14 +101,16 @@ fn quarantine_number(file_name: &str) -> Option<u64> {
     file_name.strip_prefix("damaged.")?.split('.').next()?.parse().ok()
 }
 
+/// Rebuilds the cluster's metadata, which has the topic names, from the snapshot and the Raft log.
 fn read_metadata(store: &mut SalvagedStore) -> Result<Metadata, Failure> {
     Ok(store.recover()?.metadata()?)
 }
 
-/// Says how many records of a log are left, and which ones are known to be missing.
+/// Says how many records of a log are left, and which ones are known to be missing. A `Log<()>` has only their offsets.
 fn describe_log(log: &Log<()>) -> String {
-    let describe_gap =
-        |start: Offset, end: Offset| format!("; offsets {start} to {} are lost", end.value() - 1);
+    let describe_gap = |start: Offset, exclusive_end: Offset| {
+        format!("; offsets {start} to {} are lost", exclusive_end.value() - 1)
+    };
     let mut next_offset = log.start();
     let mut intact_count = 0;
     let mut gaps = String::new();
@@ -132,7 +137,8 @@ fn print_records(store: &mut SalvagedStore, partition: PartitionId, log: &Log<()
         let batches =
             store.read(&Read { partition, from: next_offset, until: log.end(), bytes: BYTES_PER_READ })?;
         let Some(last_batch) = batches.last() else { return Ok(()) };
-        if print_losslessly(partition.number, &batches, next_offset)?.is_break() {
+        let is_stdout_closed = print_losslessly(partition.number, &batches, next_offset)?.is_break();
+        if is_stdout_closed {
             return Ok(());
         }
         next_offset = last_batch.end();

@@ -1,10 +1,14 @@
 //! Changes of the membership: which ones an operator may request, and which ones a leader makes by itself.
 //!
-//! A leader promotes a new learner that is configured to vote as soon as it has caught up, unless the learner replaces a
-//! voter: see [`enrolling`]. It also replaces a voter that was silent or suspended for `replace_after` by a *standby*, which is a
-//! learner that is not configured to vote. A *suspended* node has lost its disk, and is out of the membership until it rejoins.
-//! The leader checks these conditions in a periodic *review*, from the applied log and from the messages that it receives. So
-//! nothing is lost when a leader fails.
+//! A leader promotes a new learner that is configured to vote as soon as it has caught up. It also replaces a voter that was silent
+//! or suspended for `replace_after` by a *standby*, which is a learner that is not configured to vote. A *suspended* node has lost
+//! its disk, and is out of the membership until it rejoins. The leader checks these conditions in a periodic *review*, from the
+//! applied log and from the messages that it receives. So nothing is lost when a leader fails.
+//!
+//! *Enrollment* is joining with a token: see [`enrolling`]. Each such *joiner* has a replicated *admission*, which may name the
+//! members that it replaces, its *predecessors*. It is then promoted only when the leader *retires* (removes or demotes) them.
+//!
+//! In a joint configuration, `Membership::voters` has only the new voters, whereas `is_voter` holds for the old ones, too.
 //!
 //! No change is made that the reachable members could not commit, or after which they could not continue: the voters
 //! that were active recently, and have their state, must be a majority of the old membership and of the new one. A leader never
@@ -49,8 +53,8 @@ use crate::node::requests::proposals::Proposals;
 use crate::node::{Caller, MemberStatus, Members, Output, Problem, Rejection, Reply, api};
 use crate::raft::{self, Change, Membership, Progress, Raft, SoftState, Step};
 
-/// Time for which a silent member counts as active, and time limit of a leadership transfer, as a multiple of the
-/// longest election timeout.
+/// Time for which a silent member counts as active, in multiples of the longest election timeout. It is also the time
+/// limit of a leadership transfer.
 const ACTIVITY_ELECTION_TIMEOUTS: u32 = 2;
 
 /// State that a leader keeps about the members.
@@ -110,6 +114,7 @@ enum ListedRole {
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 struct SuccessorRank {
     is_behind: bool,
+    /// Whether the voter would be a poor leader, for example because it is slow or its disk is full.
     is_unfit: bool,
     /// Expected latency of a command. It is zero for a fit voter, so that it orders only the unfit ones.
     delay_if_unfit: Duration,
@@ -177,6 +182,7 @@ impl MemberTracker {
     pub(in crate::node) fn schedule_review(&mut self, cx: &Context) {
         let has_learners = cx.membership().is_some_and(|membership| !membership.learners().is_empty());
         if cx.is_leader() && (has_learners || has_open_enrollment(cx)) {
+            // The shortest election timeout.
             let review_interval = cx.config.timing.election_timeout.start;
             self.next_review_at.get_or_insert(cx.now + review_interval);
         } else {
@@ -184,7 +190,7 @@ impl MemberTracker {
         }
     }
 
-    /// Records which learners have completed a round, and whether they were fast enough.
+    /// Records which learners have completed a catch-up round, and whether they were fast enough.
     fn update_catch_up_rounds(&mut self, cx: &Context) {
         let raft = cx.raft.as_ref().expect("only a leader plans a review");
         let last_index = raft.indexes().last;
@@ -419,12 +425,13 @@ impl MemberTracker {
             let inactive_replica = partition.and_then(|partition| {
                 partition.replicas.iter().find(|replica| !active_members.contains(replica))
             });
-            let preceding_advice = match inactive_replica {
+            // The advice has an additional first step if a replica is down.
+            let optional_first_step = match inactive_replica {
                 Some(inactive_replica) => format!("start or remove node {inactive_replica}, and then "),
                 None => String::new(),
             };
             return Err(Rejection::OnlyCopy(format!(
-                "no running node but node {node} has a complete copy of partition {partition_number} of topic {topic_name:?}; {preceding_advice}run \
+                "no running node but node {node} has a complete copy of partition {partition_number} of topic {topic_name:?}; {optional_first_step}run \
                  `node drain {node}`, or delete the topic"
             )));
         }
@@ -457,7 +464,8 @@ impl MemberTracker {
         let Some(successor) = successor else {
             return cx.reject_request(request_id, Rejection::NoSuccessor);
         };
-        self.hand_over = Some(PendingHandOver { id: request_id, deadline: cx.now + activity_timeout(cx) });
+        let transfer_timeout = activity_timeout(cx);
+        self.hand_over = Some(PendingHandOver { id: request_id, deadline: cx.now + transfer_timeout });
         cx.handle_raft(raft::Input::HandOver(successor));
     }
 
@@ -482,7 +490,7 @@ impl MemberTracker {
         self.ranked_successors(cx, next_membership).first().map(|progress| progress.node)
     }
 
-    /// Returns the active voters whose logs are caught up, the best successor first.
+    /// Returns the active voters whose logs reach `caught_up_index`, a recent commit index. The best successor is first.
     pub(in crate::node) fn caught_up_successors(&self, cx: &Context) -> Vec<NodeId> {
         let Some(membership) = cx.membership() else { return Vec::new() };
         self.ranked_successors(cx, membership)
@@ -683,8 +691,8 @@ impl Part for MemberTracker {
     /// transfer ends when another node leads.
     fn handle_soft_state_change(&mut self, cx: &mut Context, _: SoftState) {
         *self = MemberTracker { hand_over: self.hand_over, ..MemberTracker::default() };
-        // Earlier leaders may have appended listings that are not applied here yet, so a new leader waits for its whole log.
-        // Other nodes wait for nothing, which index 0 expresses.
+        // The directory is trusted once `last_decision_index` is applied. Earlier leaders may have appended listings, so a new
+        // leader waits for its whole log. Other nodes wait for nothing, which index 0 expresses.
         cx.last_decision_index = if cx.is_leader() { cx.last_index() } else { LogIndex::default() };
         self.handle_membership_change(cx);
         if cx.leader().is_some_and(|leader| leader != cx.config.id) {
@@ -713,7 +721,7 @@ fn activity_timeout(cx: &Context) -> Duration {
 
 fn successor_rank(cx: &Context, progress: &Progress) -> SuccessorRank {
     let fitness = cx.fitness_of(progress.node);
-    // Only a leader has commands that wait.
+    // A successor is a follower, so no commands are queued at it.
     let queued_commands = 0;
     let is_unfit = fitness.unfitness(&cx.config.timing, queued_commands).is_some();
     SuccessorRank {
@@ -740,7 +748,8 @@ fn is_suspended(cx: &Context, node: NodeId) -> bool {
 ///
 /// A standby that has replaced a voter is still listed as a standby, and an initial member may not be listed yet.
 pub(in crate::node) fn suspend(cx: &mut Context, node: NodeId, address: PeerName) {
-    if cx.cluster_state.lists_suspended_members() {
+    let listing_outlasts_suspension = cx.cluster_state.lists_suspended_members();
+    if listing_outlasts_suspension {
         let is_voter = cx.is_voter(node);
         let listing = match cx.listing_of(node) {
             Some(recorded_listing) => {
@@ -790,9 +799,9 @@ fn append_listing(cx: &mut Context, node: NodeId, listing: Listing) -> Result<()
         return Ok(());
     }
     let previous_last_index = cx.last_index();
-    let entry = seal_listing(cx.cluster_time(), node, listing);
+    let encoded_entry = seal_listing(cx.cluster_time(), node, listing);
     // A `Note` is a proposal without a caller. Raft drops it silently if it is busy.
-    cx.handle_raft(raft::Input::Note(entry));
+    cx.handle_raft(raft::Input::Note(encoded_entry));
     let last_index = cx.last_index();
     if last_index == previous_last_index {
         return Err(Rejection::Busy);

@@ -1,4 +1,8 @@
 //! [`GroupConsumer`]: a member of a consumer group. [`Group`](crate::client::Group) makes the decisions, and a [task](member) drives it.
+//!
+//! A [`Member`] is one *session* of the consumer in the group. After it loses its lease, the task rejoins with a new session. Its
+//! `group` is the sans-IO `Group`. Records are *unfinished* from when `next` returns them until they are marked as processed,
+//! and `Group::has_work` says whether there are any.
 
 mod event;
 mod failure;
@@ -79,7 +83,7 @@ pub struct GroupConsumer {
     shared: Arc<Shared>,
     /// The task that takes part in the group protocol.
     task: AbortHandle,
-    /// Whether the last call of `next` has returned records. `finish` resets it.
+    /// Whether the last call of `next` has returned records. Only `finish` resets it; a commit does not.
     last_call_had_records: bool,
     /// The offset after the last returned records; `None` once they are all finished, committed or requeued.
     unfinished_end_offset: Option<Offset>,
@@ -140,8 +144,8 @@ impl GroupConsumer {
         options: GroupOptions,
     ) -> Result<GroupConsumer, GroupFailure> {
         let positions = GroupPositions::new(manager, group, topic);
+        // Fetches the current metadata, and fails if it lacks the topic.
         positions.manager.refresh().await?;
-        // This fails if the topic does not exist.
         positions.manager.partitions(&positions.topic)?;
         positions.unprefixed_client().require_store().await?;
         if options.settings.begins_at_end {
@@ -180,6 +184,7 @@ impl GroupConsumer {
     /// Returns a [`GroupFailure`] without skipping any record. If it [is temporary](GroupFailure::is_temporary), call
     /// this again.
     pub async fn next(&mut self) -> Result<GroupRecords, GroupFailure> {
+        // With `AtEnd::Wait`, the first iteration returns.
         loop {
             if let Some(records) = self.receive(AtEnd::Wait).await? {
                 return Ok(records);
@@ -257,10 +262,11 @@ impl GroupConsumer {
     #[must_use]
     pub fn owns(&self, records: &GroupRecords) -> bool {
         let partition_number = records.position.partition().number;
+        let fencing_token = records.token;
         self.shared
             .state()
             .group_if_lease_valid()
-            .is_some_and(|group| group.reads(partition_number, records.token))
+            .is_some_and(|group| group.reads(partition_number, fencing_token))
     }
 
     /// Returns the lag of each partition that the member has read, by partition number.
@@ -340,7 +346,7 @@ impl GroupConsumer {
             if group.is_committing() {
                 return Poll::Pending;
             }
-            // The group forgets its unfinished records when the member loses their partition.
+            // The group forgets its unfinished records when the member loses their partition, so a mismatch means such a loss.
             let group_has_unfinished_records = group.has_work();
             if group_has_unfinished_records != last_call_had_records {
                 return Poll::Ready(Err(GroupFailure::Lost));
@@ -363,7 +369,8 @@ impl GroupConsumer {
         if transacted.is_met && !leaves_unfinished_records {
             self.unfinished_end_offset = None;
         }
-        Ok(namespace.transacted(transacted))
+        let unprefixed_result = namespace.transacted(transacted);
+        Ok(unprefixed_result)
     }
 
     /// Returns the numbers of the partitions that this member owns.
@@ -425,7 +432,8 @@ fn poll_records(
     state: &mut State,
     at_end: AtEnd,
 ) -> Poll<Result<Option<GroupRecords>, GroupFailure>> {
-    if shared.client().has_reached(Stage::Draining) {
+    let is_shutting_down = shared.client().has_reached(Stage::Draining);
+    if is_shutting_down {
         return Poll::Ready(Err(ClientError::Closed.into()));
     }
     if let Some(failure) = state.unreported_failure.take() {
@@ -439,6 +447,7 @@ fn poll_records(
             return Poll::Pending;
         }
     }
+    // The application continues, so records whose progress was lost are delivered again, and `close` need not fail.
     state.has_lost_progress = false;
     if let Some(GroupRecords { position, .. }) = &records {
         let partition_number = position.partition().number;

@@ -1,6 +1,7 @@
 //! The fault `decay`: bit rot in the records and snapshots of several running nodes, which their scrubs find and repair.
 //!
-//! `host_number` is the number of a host. It differs from the node ID, which the roster has, once a new node has joined on that host.
+//! Hosts are numbered from 1, and the roster maps each to the ID of its current node. The *inventory* of a disk lists its
+//! record batches, each of which is intact or *lost* on that disk. *Upkeep* is a scrub or a repair.
 
 use std::collections::BTreeSet;
 
@@ -28,22 +29,24 @@ const SNAPSHOT_OFFSET_BOUND: u64 = 1 << 30;
 
 /// Random bits that decide what one step of the fault damages.
 #[derive(Clone, Copy)]
-struct DamageChoice(u64);
+struct DamageChoice {
+    bits: u64,
+}
 
 impl DamageChoice {
     /// True in one of 16 steps, and never together with [`hits_header`](Self::hits_header).
     fn hits_snapshot(self) -> bool {
-        self.0 % 16 == 1
+        self.bits % 16 == 1
     }
 
     /// True in one of 8 steps. The others hit the payload of the batch.
     fn hits_header(self) -> bool {
-        self.0.is_multiple_of(8)
+        self.bits.is_multiple_of(8)
     }
 
     /// True in half of the steps. It uses bit 3, which [`hits_header`](Self::hits_header) does not look at.
     fn loses_checkpoint(self) -> bool {
-        self.0 & 8 == 0
+        self.bits & 0b1000 == 0
     }
 
     /// Chooses one of `batches` by the upper 32 bits. Returns `None` if there are none.
@@ -51,7 +54,7 @@ impl DamageChoice {
         if batches.is_empty() {
             return None;
         }
-        let index = to_usize(self.0 >> 32) % batches.len();
+        let index = to_usize(self.bits >> 32) % batches.len();
         batches.iter().nth(index).copied()
     }
 }
@@ -68,7 +71,7 @@ impl<A: Application> World<A> {
         let next_step_delay = rng.between(20, 150) * MILLISECOND;
         self.queue.push(self.now + next_step_delay, Event::FaultStep { fault_index });
         let host_number = rng.between(1, self.scenario.shape.nodes + 1);
-        let damage = DamageChoice(rng.draw());
+        let damage = DamageChoice { bits: rng.draw() };
         let should_restart = rng.chance(1, 4);
         if damage.hits_snapshot() {
             return self.damage_snapshot(host_number, fault_id);
@@ -85,7 +88,7 @@ impl<A: Application> World<A> {
         if should_restart {
             self.kill_process(host_number);
             if damage.loses_checkpoint() {
-                // A checkpoint is only a cache. Without it, the start reads the damaged segment.
+                // The store's checkpoint is only a cache. Without it, the restarting node reads the damaged segment.
                 self.host(host_number).disk.delete_checkpoint();
             }
             self.schedule_start(host_number, RESTART_DELAY_MILLIS);
@@ -94,10 +97,11 @@ impl<A: Application> World<A> {
 
     /// Damages the snapshots of all nodes once, after the workload has ended, when no compaction replaces them any more.
     pub(super) fn decay_after_workload(&mut self) {
-        let Some(window) = self.scenario.faults.iter().find(|window| window.fault == Fault::Decay) else {
+        let Some(decay_window) = self.scenario.faults.iter().find(|window| window.fault == Fault::Decay)
+        else {
             return;
         };
-        let fault_id = window.id;
+        let fault_id = decay_window.id;
         for host_number in 1..=self.scenario.shape.nodes {
             if !self.host(host_number).has_decayed_after_workload {
                 self.host(host_number).has_decayed_after_workload = true;
@@ -136,6 +140,7 @@ impl<A: Application> World<A> {
         }
         let copies_min = self.copies_to_keep();
         self.host(host_number).disk.run_deferred_write();
+        // Only the production store has bytes that can decay; the in-memory model has none.
         let Some(disk) = self.host(host_number).disk.production_disk() else { return false };
         let Some(plan) = disk.plan_decay(&owner, chosen_batch, damage.hits_header()) else { return false };
         let intact_copy_count =
@@ -152,14 +157,14 @@ impl<A: Application> World<A> {
     fn copies_to_keep(&self) -> usize {
         let may_remove_copy = |kind: FaultKind| {
             let is_done_by_operator = kind.is_operator_request() || kind.is_operation();
-            // Decay itself is classified as an operation.
+            // An *operation* is an incident or a procedure, such as a recovery. Decay is classified as one, too.
             kind != FaultKind::Decay && (kind.destroys_durable_data() || is_done_by_operator)
         };
         let may_lose_a_copy = self.scenario.faults.iter().any(|window| may_remove_copy(window.fault.kind()));
         if may_lose_a_copy { 2 } else { 1 }
     }
 
-    /// Raises the rate of the scrub of a node that has started, if records decay in this run.
+    /// Raises the scrub rate of a node that has just started, if records decay in this run.
     pub(super) fn speed_up_scrub(&mut self, host_number: u64) {
         if self.scenario.faults.iter().any(|window| window.fault == Fault::Decay) {
             let request = Request::scrub_rate(SCRUB_BYTES_PER_SECOND);
@@ -214,8 +219,8 @@ impl<A: Application> World<A> {
         repair_tasks
     }
 
-    /// Describes damage that one of the nodes with `node_ids` should have repaired by now: a damaged snapshot, or lost
-    /// batches that are all intact on others of these nodes.
+    /// Describes damage that a node in `node_ids` should have repaired by now: a damaged snapshot, or lost batches that
+    /// are all intact on other nodes in `node_ids`.
     pub(super) fn describe_unrepaired_store(&self, node_ids: &BTreeSet<u64>) -> Option<String> {
         let mut inventories = Vec::new();
         for (host_number, host) in (1..).zip(&self.hosts) {
