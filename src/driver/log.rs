@@ -97,7 +97,7 @@ pub(super) fn event(event: &Event, soft_state: Option<SoftState>, metadata: &Met
         }
         Event::Formed { voters } => tracing::info!(voters = ?node_ids(voters), "the cluster has formed"),
         Event::TakenIn => tracing::info!("this node has joined the cluster"),
-        Event::Standing(soft_state) => log_leader(soft_state),
+        Event::Standing(new_soft_state) => log_leader(new_soft_state),
         Event::Membership(membership) => log_members(membership),
         Event::Gossip(_) => tracing::debug!(?event),
     }
@@ -121,6 +121,7 @@ fn node_ids<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> Vec<u64> {
     nodes.into_iter().map(|node| node.value()).collect()
 }
 
+/// Logs a leadership transfer. `ineligibility` is the reason why this node should not lead, if there is one.
 fn log_resignation(to: NodeId, ineligibility: Option<Unfitness>) {
     match ineligibility {
         Some(ineligibility) => {
@@ -141,14 +142,14 @@ fn log_repair(partition: PartitionId, offsets: &Range<Offset>, from: NodeId) {
 }
 
 fn log_metadata_change(delta: Delta, metadata: &Metadata) {
+    // `MayHaveLost` reports an unclean leader election.
     let (Delta::Partition(id) | Delta::MayHaveLost(id)) = delta else {
         tracing::debug!(?delta);
         return;
     };
     let topic = metadata.topic(id.topic).map(|topic| topic.spec.name.as_str());
     let partition = id.number;
-    let is_unclean_election = matches!(delta, Delta::MayHaveLost(_));
-    if is_unclean_election {
+    if matches!(delta, Delta::MayHaveLost(_)) {
         tracing::warn!(topic, partition, "the new leader may lack acknowledged records");
     } else if let Some(state) = metadata.partition(id) {
         let leader = state.leader.map(NodeId::value);

@@ -17,7 +17,8 @@
 //! ```
 //!
 //! The cost is proportional to the differences. A table entry is summarized as a [`Known`], and a member's record is sent
-//! with its metadata as a [`Card`].
+//! with its metadata as a [`Card`]. An [`Epoch`] is SWIM's incarnation number, extended by the member's start time. An
+//! *accusation* is a claim that a member is suspect or dead. A *period* is SWIM's protocol period.
 //!
 //! *Members that the other side considers dead.* After a network partition, each side considers the other dead. If a
 //! sync copied Dead states, a merge would kill all members. If it copied Alive states, dead members would never
@@ -44,7 +45,7 @@ use crate::base::id::NodeId;
 use crate::base::primitives::{to_u64, to_usize};
 use crate::base::time::Instant;
 
-/// Number of entries at which a message takes no further bucket. The remaining buckets are left to the next sync.
+/// Once a message has this many entries, no further bucket is added. The remaining buckets are left to the next sync.
 const SENT_ENTRIES_MAX: usize = 20_000;
 /// Maximum number of entries that are read from one message. An answer exceeds [`SENT_ENTRIES_MAX`] by up to one bucket.
 const RECEIVED_ENTRIES_MAX: usize = SENT_ENTRIES_MAX * 2;
@@ -96,7 +97,7 @@ impl Syncing {
         self.accused.len()
     }
 
-    /// Gives notified members more time after this process was paused for `pause`, because refutations may have been missed.
+    /// Gives notified members more time after a `pause` of this process, because refutations may have been missed.
     pub(super) fn postpone_deadlines(&mut self, pause: Duration) {
         for notice in &mut self.notified {
             notice.deadline = notice.deadline + pause;
@@ -118,7 +119,7 @@ impl Swim {
         }
         self.syncing.has_disagreed = true;
         self.syncing.consecutive_matches = 0;
-        // Gossip will not repair the difference if it has nothing left to send, or cannot keep up.
+        // Gossip will not repair the difference if it has nothing left to send (it is *settled*), or cannot keep up.
         let is_gossip_settled = self.is_settled() && header.is_settled;
         let is_gossip_backlogged = self.has_lasting_backlog() || header.has_lasting_backlog;
         let needs_sync = is_gossip_settled || is_gossip_backlogged || self.syncing.is_incomplete;
@@ -138,8 +139,9 @@ impl Swim {
         let is_isolated = self.table.live_peers().is_empty();
         let is_backing_off = !is_isolated && self.syncing.failed.iter().any(is_backoff_for_peer);
         let is_in_progress = self.syncing.in_progress.iter().any(has_same_id);
-        // The last slot is reserved for syncs that this member starts on its own: periodically, or to join or heal.
-        let has_capacity = self.syncing.in_progress.len() + 1 < CONCURRENT_SYNCS_MAX;
+        // The last slot is reserved for syncs that this member starts on its own: periodically, to join, or after a partition.
+        let unreserved_slot_count = CONCURRENT_SYNCS_MAX - 1;
+        let has_capacity = self.syncing.in_progress.len() < unreserved_slot_count;
         !is_backing_off && !is_in_progress && has_capacity
     }
 
@@ -171,7 +173,8 @@ impl Swim {
             return;
         }
         let bucket_hashes = self.table.bucket_hashes().to_vec();
-        if self.start_call(peer, Purpose::Digest, Question::Digest(bucket_hashes)) {
+        let is_request_sent = self.start_call(peer, Purpose::Digest, Question::Digest(bucket_hashes));
+        if is_request_sent {
             self.stats.syncs += 1;
             self.syncing.in_progress.push(peer);
             self.syncing.is_incomplete = false;
@@ -181,6 +184,7 @@ impl Swim {
 
     /// Removes a sync that has finished or failed.
     pub(super) fn end_sync(&mut self, peer: Target) {
+        // The ID of a peer may be unknown, but its address never is.
         let has_same_address = |other: &Target| other.address == peer.address;
         if let Some(position) = self.syncing.in_progress.iter().position(has_same_address) {
             self.syncing.in_progress.swap_remove(position);
@@ -281,19 +285,20 @@ impl Swim {
             return if remote.state.is_live() { EntryDiff::RemoteIsNewer } else { EntryDiff::NoAction };
         };
         if remote.id == self.config.id && remote.state == State::Left {
-            // The peer remembers that an earlier run of this member has left.
+            // The peer remembers that an earlier run of this member has left. Continue with a higher epoch.
             self.start_later_generation(remote.epoch);
         }
         let (local_state, local_epoch) = self.state_and_epoch(index);
         let local_record_hash = self.table.record_hash(index);
-        let Known { word: remote_record_hash, .. } = remote;
+        let remote_record_hash = remote.word;
         let has_local_record = local_record_hash != NO_RECORD_HASH;
         let has_remote_record = remote_record_hash != NO_RECORD_HASH;
         let is_same_epoch = remote.epoch == local_epoch;
         let do_records_conflict =
             is_same_epoch && has_local_record && has_remote_record && remote_record_hash != local_record_hash;
         if do_records_conflict && local_state.is_live() && remote.state.is_live() {
-            // Only the member itself knows which record is correct. An accusation makes it publish that with a new epoch.
+            // Only the member itself knows which record is correct. An accusation makes it publish that record with a
+            // new epoch.
             self.queue_accusation(remote.id, local_epoch);
             return EntryDiff::NoAction;
         }
@@ -316,7 +321,7 @@ impl Swim {
                 EntryDiff::NoAction
             }
             (true, false) => EntryDiff::LocalIsNewer(index),
-            // Only this member considers it dead.
+            // Only the local table has it as dead.
             (false, true) if remote.epoch > local_epoch => EntryDiff::RemoteIsNewer,
             (false, true) => EntryDiff::DeadHere(local_epoch),
             (true, true) | (false, false) => EntryDiff::NoAction,
@@ -391,6 +396,7 @@ impl Swim {
         }
         let Some(index) = self.table.find(id) else { return };
         let (state, known_epoch) = self.state_and_epoch(index);
+        // An epoch contains a start time, which the wall clock bounds.
         let is_plausible = epoch.is_plausible_accusation(Some(known_epoch), self.wall);
         if !is_plausible {
             self.stats.implausible += 1;
@@ -423,7 +429,7 @@ impl Swim {
 
     /// Starts suspicions of notified members that have not refuted the accusation, a few per period.
     pub(super) fn suspect_unrefuted(&mut self) {
-        // A larger batch would look like a network failure.
+        // More suspicions at once would look like a network failure.
         let suspected_count_max = self.mass_suspicion_threshold();
         let mut suspected_count = 0;
         while suspected_count < suspected_count_max

@@ -54,6 +54,7 @@ impl Settings {
         }
         let mut ports = SortedMap::new();
         for id in 1..=node_count {
+            // With port 0, the operating system picks a free port.
             let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
             socket.set_nonblocking(true)?;
             ports.insert(id, Port { address: socket.local_addr()?, socket });
@@ -97,7 +98,7 @@ impl Settings {
     /// Returns the builder with which a node starts.
     pub(super) fn node_builder(&self, id: u64) -> Result<NodeBuilder, CredentialsError> {
         let bind_address = self.port(id).address;
-        // `port` has checked that `id` is in `1..=node_count`.
+        // `self.port` panics for an unknown ID, and IDs start at 1.
         let node_id = NodeId::new(id).expect("there is no port 0");
         let peers = self.ids().filter(|peer| *peer != id).map(|peer| self.address(peer)).collect();
         let mut config = Config::new(node_id, self.address(id), peers);

@@ -35,7 +35,7 @@ pub(super) struct TakenBatch {
 pub(super) struct Deliveries {
     /// Records that wait for the application. Partitions take turns.
     ready: VecDeque<RecordRun>,
-    /// The unfinished records that the application has taken.
+    /// The *taken records*: those of the application's current batch that are not finished yet.
     in_progress: Option<RecordRun>,
     /// Whether the application has finished or committed only a part of `in_progress`. It then gets the rest again.
     is_partly_finished: bool,
@@ -49,18 +49,13 @@ struct RecordRun {
     end_position: RecordPosition,
     /// Fencing token under which the records were read.
     token: LogIndex,
-    /// Whether the partition's reader waits until these records are taken, which it does unless they were taken before.
-    blocks_reader: bool,
+    /// Whether the application has taken these records before. If not, the partition's reader waits until it does.
+    was_taken: bool,
 }
 
 impl RecordRun {
     fn partition_number(&self) -> u32 {
         self.end_position.partition().number
-    }
-
-    /// Returns whether this run in the `ready` queue is the rest of a batch that the application has taken before.
-    fn was_put_back(&self) -> bool {
-        !self.blocks_reader
     }
 
     /// Returns the position before the first record, or the end position if no record is left.
@@ -79,11 +74,11 @@ impl Deliveries {
             records: records.into(),
             end_position: position,
             token,
-            blocks_reader: true,
+            was_taken: false,
         });
     }
 
-    /// Queues the rest of a partly finished batch before all other records, if its partition `is_wanted`.
+    /// Queues the rest of a partly finished batch before all other records. Drops it unless its partition number `is_wanted`.
     pub(super) fn put_back(&mut self, is_wanted: impl Fn(u32) -> bool) {
         if self.is_partly_finished
             && let Some(unfinished_run) = self.in_progress.take()
@@ -94,8 +89,9 @@ impl Deliveries {
         }
     }
 
-    /// Takes the next batch, of at least one record and otherwise at most `records_max`. Returns `None` if no records are ready, or
-    /// if the previous batch is still in progress.
+    /// Takes the next batch, of at most `records_max` records. A limit of 0 counts as 1.
+    ///
+    /// Returns `None` if no records are ready, or if the previous batch is still in progress.
     pub(super) fn take(&mut self, records_max: usize) -> Option<TakenBatch> {
         if self.in_progress.is_some() {
             return None;
@@ -106,10 +102,10 @@ impl Deliveries {
         // The batch ends where the rest of the run starts.
         let end_position = run.start_position();
         let token = run.token;
-        let may_reader_continue = run.blocks_reader && run.records.is_empty();
+        let may_reader_continue = !run.was_taken && run.records.is_empty();
         if !run.records.is_empty() {
             // A run that was put back stays ahead of all other partitions.
-            if run.was_put_back() {
+            if run.was_taken {
                 self.ready.push_front(run);
             } else {
                 self.ready.push_back(run);
@@ -119,7 +115,7 @@ impl Deliveries {
             records: records.clone().into(),
             end_position: end_position.clone(),
             token,
-            blocks_reader: false,
+            was_taken: true,
         });
         self.is_partly_finished = false;
         Some(TakenBatch {
@@ -136,7 +132,7 @@ impl Deliveries {
     /// Returns the number of the partition on whose records the application is still working.
     pub(super) fn busy_partition(&self) -> Option<u32> {
         let run = self.in_progress.as_ref()?;
-        // A batch that is finished part by part stays in progress after its last part, until it is put back.
+        // A batch that is finished in parts remains in `in_progress` even without records, until `put_back` removes it.
         let is_last_part_finished = self.is_partly_finished && run.records.is_empty();
         if is_last_part_finished { None } else { Some(run.partition_number()) }
     }
@@ -154,12 +150,12 @@ impl Deliveries {
         Some(run.end_position.before(offset.max(first_unfinished_offset)))
     }
 
-    /// Drops the taken records that precede `position`, even if they were put back since. Returns whether there were any.
+    /// Drops the taken records that precede `position`, even if they were put back since. Returns whether it has dropped any.
     pub(super) fn drop_before(&mut self, position: &RecordPosition) -> bool {
         let run = if let Some(run) = &mut self.in_progress {
             run
         } else if let Some(run) = self.ready.front_mut()
-            && run.was_put_back()
+            && run.was_taken
         {
             run
         } else {

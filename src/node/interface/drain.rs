@@ -9,6 +9,10 @@
 //! | `Background` | access policy, background jobs, upkeep (scrub and repair of records), and then `Settled` |
 //! | `Epilogue` | the state machine's job, violations of the driver's duties, `Stop` |
 //!
+//! A *task* runs on the store, and a *job* in the background. Each has a [`Receipt`], which returns with its result, so that
+//! the [`Watchdog`] can detect a driver that violates its duties. `Settled` tells the driver that the node has no more
+//! outputs of its own. *Maintenance* is the store's own work, such as reclaiming space.
+//!
 //! The requests for the wall clock and the free space come first, so that a driver that responds at once does not interrupt
 //! the node's outputs. A [flight recording](crate::flight) could not replay such an interruption.
 //!
@@ -34,7 +38,7 @@ use crate::node::{BackgroundJob, Output, compat};
 
 /// Interval at which the node asks for the wall-clock time.
 const WALL_CLOCK_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval at which a full disk is checked for free space.
+/// Interval at which the free space is checked while the disk is full.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum duration of a graceful shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -101,6 +105,7 @@ impl DriverAdapter {
         }
         let incoming = match input.content {
             InputContent::Authenticated(incoming) => incoming,
+            // This is the form that observers and flight recordings use.
             InputContent::Observable(observable) => compat::input::decode(observable, node.cx.config.id),
             InputContent::ReceiptOnly => return,
         };
@@ -114,6 +119,7 @@ impl DriverAdapter {
         node.step(now, incoming);
     }
 
+    /// Lets the driver schedule the store's maintenance itself.
     pub(super) fn detach_maintenance(&mut self) -> StoreMaintenance {
         self.maintenance.is_detached = true;
         StoreMaintenance(self.watchdog.issuer())
@@ -137,6 +143,7 @@ impl DriverAdapter {
     fn on_local_input(&mut self, now: Instant, input: &LocalInput) {
         match input {
             LocalInput::Leave if self.shutdown_started_at.is_none() => self.shutdown_started_at = Some(now),
+            // The driver reports on the connection to a peer.
             LocalInput::Link { name, .. } => self.watchdog.check_link(name),
             LocalInput::WallClock(_) => self.watchdog.on_wall_clock_reported(),
             _ => {}
@@ -190,8 +197,8 @@ impl DriverAdapter {
                     return Some(NodeOutput::Settled);
                 }
                 Phase::Epilogue => {
-                    if let Some(work) = node.lend_state_machine() {
-                        return Some(NodeOutput::Job(self.issue_background_job(node, work)));
+                    if let Some(state_machine_work) = node.lend_state_machine() {
+                        return Some(NodeOutput::Job(self.issue_background_job(node, state_machine_work)));
                     }
                     if let Some(violation) = self.watchdog.poll() {
                         return Some(NodeOutput::Event(violation));
@@ -231,6 +238,7 @@ impl DriverAdapter {
             return Some(self.store_output(StoreOperation::CheckFreeSpace));
         }
         if self.maintenance.deadline().is_some_and(|deadline| deadline <= now) {
+            // `Tidy` is one step of maintenance.
             return Some(self.store_output(StoreOperation::Tidy));
         }
         None
@@ -275,6 +283,7 @@ impl DriverAdapter {
                 NodeOutput::Job(self.issue_job(JobWork::BuildSnapshot(frozen_state)))
             }
             Output::Send { to, message } => {
+                // The sender's ID is sent only together with a lineage.
                 let sender = node.cx.lineage_for_messages().map(|lineage| (node.cx.config.id, lineage));
                 NodeOutput::Send { to, message: OpaqueMessage(MessageWithLineage { sender, message }) }
             }
@@ -293,9 +302,9 @@ impl DriverAdapter {
     }
 
     fn poll_background(&mut self, node: &mut Core<'_>) -> Option<NodeOutput> {
-        let revision = node.cx.access.revision;
-        if self.reported_policy_revision != Some(revision) {
-            self.reported_policy_revision = Some(revision);
+        let policy_revision = node.cx.access.revision;
+        if self.reported_policy_revision != Some(policy_revision) {
+            self.reported_policy_revision = Some(policy_revision);
             return Some(NodeOutput::Policy(node.cx.cluster_state.policy().clone()));
         }
         if let Some(work) = node.take_background_work() {
@@ -323,7 +332,8 @@ impl DriverAdapter {
 
     /// Returns when to check for free space next, or `None` unless the disk is full.
     fn space_check_deadline(&self, node: &Core<'_>) -> Option<Instant> {
-        node.accepts_only_deletions().then_some(self.next_space_check_at)
+        let is_disk_full = node.accepts_only_deletions();
+        is_disk_full.then_some(self.next_space_check_at)
     }
 
     /// Returns the time at which a graceful shutdown ends at the latest, if one has begun.

@@ -12,11 +12,10 @@ use tokio::time::{Instant as TokioInstant, sleep_until};
 use super::{Gossip, GossipInput, PendingAnswers};
 use crate::base::id::NodeId;
 use crate::base::machine::Machine as _;
-
 use crate::driver::Clock;
 use crate::swim::{Event, Input, Lifecycle, Member, Output, Stats, Swim};
 
-/// Maximum number of commands that wait. Beyond it, their senders wait.
+/// Capacity of the command queue. Senders wait while it is full.
 const COMMANDS_MAX: usize = 64;
 /// Maximum number of queued inputs that are handled after the first one, before the outputs are carried out.
 const BATCH_INPUTS_MAX: usize = 64;
@@ -49,14 +48,15 @@ pub(in crate::quic) struct DriverHandle {
 pub(in crate::quic) fn start(
     swim: Swim,
     clock: Box<dyn Clock + Send>,
-    gossip: Gossip,
+    endpoint: Gossip,
     input_receiver: mpsc::Receiver<GossipInput>,
     events: broadcast::Sender<Event>,
 ) -> DriverHandle {
     let (commands, command_receiver) = mpsc::channel(COMMANDS_MAX);
     let (lifecycle_sender, lifecycle) = watch::channel(swim.lifecycle());
     let pending_answers = PendingAnswers::default();
-    let driver = Driver { swim, clock, gossip, events: events.clone(), lifecycle_sender, pending_answers };
+    let driver =
+        Driver { swim, clock, gossip: endpoint, events: events.clone(), lifecycle_sender, pending_answers };
     let task = tokio::spawn(driver.run(command_receiver, input_receiver));
     DriverHandle { commands, events, lifecycle, task }
 }
@@ -68,6 +68,7 @@ struct Driver {
     gossip: Gossip,
     events: broadcast::Sender<Event>,
     lifecycle_sender: watch::Sender<Lifecycle>,
+    /// Requests of other members that wait for the answer of `swim`.
     pending_answers: PendingAnswers,
 }
 
@@ -108,7 +109,7 @@ impl Driver {
                 Some(input) = input_receiver.recv() => {
                     self.handle_input(input);
                     for _ in 0..BATCH_INPUTS_MAX {
-                        // End the batch when a timer is due. SWIM takes a late timer for a pause of its process.
+                        // End the batch when a timer is due. SWIM would mistake a late timer for a pause of its process.
                         if self.swim.deadline().is_some_and(|deadline| deadline <= self.clock.now()) {
                             break;
                         }
@@ -144,7 +145,7 @@ impl Driver {
         }
     }
 
-    /// Carries out all outputs of the state machine, and publishes its lifecycle.
+    /// Carries out all outputs of [`Swim`], and publishes its lifecycle.
     fn drain_outputs(&mut self) {
         while let Some(output) = self.swim.poll() {
             match output {

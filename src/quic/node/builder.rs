@@ -60,7 +60,6 @@ impl NodeBuilder {
                 "the memory budget replaces the sizes of caches and queues that were set before it"
             );
         }
-        // Each of these calls returns its argument with the sizes replaced.
         self.config.limits = budget.limits(self.config.limits);
         self.limits = budget.connections(self.limits);
         if let Some(partitioning) = &mut self.config.partitioning {
@@ -74,12 +73,13 @@ impl NodeBuilder {
 
     /// Returns whether any size that a memory budget replaces differs from its default.
     fn has_custom_sizes(&self) -> bool {
-        let limits = self.config.limits;
+        let node_limits = self.config.limits;
         let default_limits = Limits::default();
-        let has_custom_limits = limits.snapshot_bytes != default_limits.snapshot_bytes
-            || limits.retained_bytes != default_limits.retained_bytes
-            || limits.reads_bytes_max != default_limits.reads_bytes_max
-            || self.limits.callers_bytes_max != ConnectionLimits::default().callers_bytes_max;
+        let has_custom_node_limits = node_limits.snapshot_bytes != default_limits.snapshot_bytes
+            || node_limits.retained_bytes != default_limits.retained_bytes
+            || node_limits.reads_bytes_max != default_limits.reads_bytes_max;
+        let has_custom_connection_limits =
+            self.limits.callers_bytes_max != ConnectionLimits::default().callers_bytes_max;
 
         let default_replicas = Partitioning::default().replicas;
         let has_custom_record_caches = self.config.partitioning.as_ref().is_some_and(|partitioning| {
@@ -87,12 +87,16 @@ impl NodeBuilder {
                 || partitioning.replicas.unwritten_bytes_max != default_replicas.unwritten_bytes_max
         });
 
+        // The default size does not depend on the folder.
         let any_folder = PathBuf::new();
         let default_recorder_bytes = recorder::Settings::in_folder(any_folder).bytes;
         let has_custom_recorder_size =
             self.recorder.as_ref().is_some_and(|recorder| recorder.bytes != default_recorder_bytes);
 
-        has_custom_limits || has_custom_record_caches || has_custom_recorder_size
+        has_custom_node_limits
+            || has_custom_connection_limits
+            || has_custom_record_caches
+            || has_custom_recorder_size
     }
 
     /// Validates the configuration and the identity in the certificate, without starting anything.
@@ -123,6 +127,8 @@ impl NodeBuilder {
     }
 
     /// The part of [`start`](Self::start) that is not generic, so that it is compiled only once.
+    ///
+    /// The `application` is the state machine with its observer. No `RaftNode` owns the node, so it gets no owner resources.
     fn start_application(self, application: Box<dyn Application>) -> Result<RunningNode, LaunchError> {
         let start = || NodeSettings::from(self).open_and_start(OwnerResources::none(), application);
         match run_blocking(start) {

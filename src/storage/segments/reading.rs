@@ -1,6 +1,8 @@
 //! Reading the batches of a partition. Payloads that lie close together are read with one system call.
 //!
-//! An [`Entry`] is the header of a batch, with the location of its payload in the field `records`.
+//! An [`Entry`] is the header of a batch, with the location of its payload in the field `records`. An *extent* is a range of
+//! a partition's offsets that lie in one segment. The *positions* of a segment are the entries of its batches. They come
+//! from a scan of the segment, or from its [trailer], which has one *section* for each partition.
 
 use core::ops::Range;
 use std::io;
@@ -24,9 +26,9 @@ use crate::partition::replica::io::Batch;
 
 /// Maximum number of unneeded bytes between two payloads that are read together. Copying them costs less than a system call.
 const SKIPPED_BYTES_MAX: usize = 4096;
-/// The skipped bytes may exceed the length of the next payload by at most this, which is enough for the headers of one write.
+/// Maximum by which the unneeded bytes may exceed the length of the next payload. It covers the headers of one write.
 const SKIP_ALLOWANCE_BYTES: usize = 128;
-/// Maximum number of trailers that one read consults, because writes wait for it.
+/// Maximum number of trailers that one read consults. Writes wait until the read has ended.
 const TRAILERS_PER_READ_MAX: usize = 16;
 /// Number of failed reads after which a damaged segment is scanned again. A bad sector can take seconds, but may recover.
 const FAILED_READS_PER_RESCAN: u64 = 16;
@@ -45,6 +47,7 @@ impl SegmentLog {
         let Some(extent) = self.index.extents(read.partition, read.from).next() else {
             return Ok(ReadOutcome::Batches(Vec::new()));
         };
+        // A read from before the first extent begins at that extent's first offset.
         let read = Read { from: read.from.max(extent.first), ..*read };
         let was_cached = self.position_cache.contains(extent.segment);
         let mut batches = self.read_intact_prefix(&read)?;
@@ -97,7 +100,7 @@ impl SegmentLog {
 
     /// Locates the batches of a read, from cached positions or from trailers.
     ///
-    /// If a segment has neither, it is scanned only for the first batch. Otherwise the read ends before that segment.
+    /// A segment that has neither is scanned if the read begins in it. Otherwise the read ends before that segment.
     fn select_batches(&mut self, read: &Read) -> io::Result<Vec<Entry<PayloadLocation>>> {
         let mut selected = Vec::new();
         let mut next_offset = read.from;
@@ -124,7 +127,7 @@ impl SegmentLog {
             }
             for entry in next_entries {
                 let payload_bytes = entry.records.range().len();
-                // The simulator may lower this limit.
+                // The limit is `BATCHES_PER_READ`, unless the simulator has lowered it.
                 let batch_count_max = Knob::BatchesPerRead.or(BATCHES_PER_READ);
                 let fits = entry.end() <= read.until
                     && payload_bytes <= remaining_bytes
@@ -181,6 +184,7 @@ impl SegmentLog {
     ///
     /// Returns `None` if the segment has no usable trailer, and must be scanned.
     fn load_section(&mut self, segment_number: u64, partition: PartitionId) -> Option<&BatchPositions> {
+        // The current segment has no trailer yet. A hole is damage outside of payloads.
         if segment_number == self.current.header.number || self.scrub.has_holes(segment_number) {
             return None;
         }
@@ -202,8 +206,10 @@ impl SegmentLog {
 
     /// Returns the description of a segment, unless it was released.
     pub(super) fn segment_info(&self, number: u64) -> Option<SegmentInfo> {
-        let older_count = self.full_segments.partition_point(|info| info.number < number);
-        let candidate = self.full_segments.get(older_count).copied().unwrap_or_else(|| self.current.info());
+        let older_segment_count = self.full_segments.partition_point(|info| info.number < number);
+        // The current segment follows the last full one.
+        let candidate =
+            self.full_segments.get(older_segment_count).copied().unwrap_or_else(|| self.current.info());
         (candidate.number == number).then_some(candidate)
     }
 }
@@ -215,7 +221,9 @@ fn can_read_together(previous: PayloadLocation, next: PayloadLocation) -> bool {
     follows_in_file && next.range().start <= previous.range().end + skipped_bytes_max
 }
 
-/// Applies those corrections of a segment that lie in `buffer`, which has the segment's bytes from `start_offset` on.
+/// Corrects the flipped bits that a scan has found in `buffer`, which has a segment's bytes from `start_offset` on.
+///
+/// Corrections before or after the buffer are skipped.
 fn apply_corrections(corrections: &[Correction], start_offset: u64, buffer: &mut [u8]) {
     for correction in corrections {
         if let Some(offset_in_buffer) = correction.offset.checked_sub(start_offset)

@@ -10,6 +10,9 @@
 //! This work piggybacks on write batches, and proceeds in small steps while the store is idle. If a write batch with partition
 //! records needs a new segment and no file is free, it waits until one is reclaimed.
 //!
+//! A *batch* holds partition records, and is *live* until they are deleted. A *write batch* is one write of the node, which a
+//! segment stores as one *segment record*. A damaged segment has [holes](super::holes), and a [gap] may replace its file.
+//!
 //! Two kinds of space are held back for a full disk:
 //!
 //! - The *reserve* consists of [spare files](super::spares) that partition records may not use.
@@ -46,11 +49,11 @@ use crate::partition::log::What;
 
 /// Number of segments of deleted data that are allowed before anything is moved.
 const SLACK_SEGMENTS: u64 = 2;
-/// On a full disk, the deleted data may take the size of the live data divided by this, plus one segment.
+/// On a full disk, up to `live bytes / WASTE_DIVISOR` bytes of deleted data plus one segment stay unreclaimed.
 ///
 /// The more data is deleted, the less has to be moved to free a segment.
 const WASTE_DIVISOR: u64 = 16;
-/// Maximum number of segments that are released at a time, because the next write batch waits for it.
+/// Maximum number of segments that are released at a time, because the next write batch has to wait.
 const RELEASES_PER_STEP_MAX: usize = 8;
 /// The margin is the size of a segment divided by this.
 const MARGIN_DIVISOR: u64 = 16;
@@ -58,9 +61,9 @@ const MARGIN_DIVISOR: u64 = 16;
 const REDUCED_MARGIN_DIVISOR: u64 = 1024;
 /// Number of files beyond the reserve for which the log asks when it reports a full disk.
 const HEADROOM_FILES: usize = 2;
-/// Upper bound on the size of the empty record that confirms a batch, in bytes.
+/// Upper bound on the size of the empty segment record that confirms a write batch, in bytes.
 const CONFIRMATION_BYTES: u64 = 64;
-/// The index of a snapshot that would replace the entries of all segments.
+/// A snapshot index that covers the Raft entries of all segments.
 const INDEX_COVERING_ALL_ENTRIES: u64 = u64::MAX;
 /// Maximum encoded size of a Raft entry or of a change of a partition log, without its payload, in bytes.
 const ITEM_OVERHEAD_BYTES_MAX: usize = 128;
@@ -184,7 +187,7 @@ impl SegmentLog {
         self.reserved_file_count() + 1
     }
 
-    /// Returns an error if the record in the buffer would use the margin, and there is no file for the next segment.
+    /// Returns an error if the buffered segment record would use the margin, and there is no file for the next segment.
     pub(super) fn ensure_margin(&mut self) -> io::Result<()> {
         let record_bytes = to_u64(self.buffer.len());
         let remaining_bytes = self.remaining_segment_bytes();
@@ -215,8 +218,9 @@ impl SegmentLog {
         }
         let remaining_bytes = self.remaining_segment_bytes();
         // A move frees space, so it may use a part of the margin, but leaves at least half of what remains.
-        let kept_bytes = self.margin_bytes().min(remaining_bytes / 2);
-        let fits_in_current = self.index.live_bytes_in(self.mover.segment) + kept_bytes <= remaining_bytes;
+        let kept_free_bytes = self.margin_bytes().min(remaining_bytes / 2);
+        let bytes_to_move = self.index.live_bytes_in(self.mover.segment);
+        let fits_in_current = bytes_to_move + kept_free_bytes <= remaining_bytes;
         // A disk that does not report its free space is assumed to have space for a new file.
         fits_in_current || self.folder.free_bytes().is_none_or(|free_bytes| free_bytes >= self.segment_bytes)
     }
@@ -302,7 +306,7 @@ impl SegmentLog {
         self.is_margin_reduced = is_nearly_full;
         let present_reserve_count = self.spares.count().min(RESERVED_FILES_MAX);
         let missing_file_count = to_u64(RESERVED_FILES_MAX + HEADROOM_FILES - present_reserve_count);
-        // Deletions free no files until they have made the full segments wasteful.
+        // Deletions free no files until the full segments have enough deleted data to be reclaimed.
         let usage =
             PrefixUsage { pressure: DiskPressure::High, ..self.prefix_usage(INDEX_COVERING_ALL_ENTRIES) };
         Ok(Some(usage.bytes_until_wasteful(&self.index) + missing_file_count * self.segment_bytes))
@@ -316,11 +320,13 @@ impl SegmentLog {
         usage.written_bytes.saturating_sub(live_bytes.in_prefix + allowed_waste_bytes)
     }
 
-    /// Returns the bytes that Raft entries may take, if they are to leave space for further starts and elections.
+    /// Returns the bytes that Raft entries may take. This excludes the margin, which restarts and elections need.
     ///
     /// Returns `None` if the file system does not report its free space.
     pub(super) fn space_for_entries(&self) -> Option<u64> {
-        let free_segment_count = to_u64(self.spares.count()) + self.folder.free_bytes()? / self.segment_bytes;
+        let spare_count = to_u64(self.spares.count());
+        let free_bytes = self.folder.free_bytes()?;
+        let free_segment_count = spare_count + free_bytes / self.segment_bytes;
         let usable_bytes = free_segment_count
             .saturating_mul(self.segment_bytes)
             .saturating_add(self.remaining_segment_bytes());
@@ -367,7 +373,8 @@ impl SegmentLog {
 
     /// Does a small part of the work that frees space. Returns whether there may be more to do.
     pub(super) fn reclaim_step(&mut self) -> io::Result<bool> {
-        // The current segment must have its state record before any earlier segment is released.
+        // A segment begins with a *state record*, which has the state of Raft and the bounds of each partition log.
+        // The current segment must have one before any earlier segment is released.
         if self.current.lacks_state() || self.can_continue_moving() {
             // Even an empty write adds a missing state record, and moves some batches.
             self.append(&WriteBatch::default())?;
@@ -380,10 +387,10 @@ impl SegmentLog {
         Ok(has_more_work)
     }
 
-    /// Writes an empty record after the last batch, if there is space for it.
+    /// Writes an empty segment record after the last write batch, if there is space for it.
     ///
-    /// A damaged last record looks like a torn write, so the next start would silently drop it. With a valid record after it,
-    /// recovery detects the damage.
+    /// A damaged last segment record looks like a torn write, so the next start would silently drop it. If a valid one
+    /// follows it, recovery detects the damage.
     pub(super) fn confirm_last_batch(&mut self) -> io::Result<()> {
         let has_space = self.current.has_space_for(CONFIRMATION_BYTES);
         if self.is_last_batch_confirmed || !has_space || self.can_continue_moving() {
@@ -437,7 +444,7 @@ impl PrefixUsage {
             DiskPressure::Severe => self.segment_bytes,
         };
         let deleted_bytes = self.written_bytes.saturating_sub(live_bytes.in_prefix);
-        let wasteful_bytes_min = allowed_waste_bytes + 1;
-        wasteful_bytes_min.saturating_sub(deleted_bytes)
+        let wasteful_threshold_bytes = allowed_waste_bytes + 1;
+        wasteful_threshold_bytes.saturating_sub(deleted_bytes)
     }
 }

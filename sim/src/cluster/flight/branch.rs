@@ -59,9 +59,9 @@ pub struct BranchOutcome {
 pub struct Divergence {
     /// Time since the start of the recording.
     pub at: Duration,
-    /// Output in the branch.
+    /// Output in the branch, or `None` if the node had no further output.
     pub replayed_output: Option<Output>,
-    /// Output in the recording.
+    /// Output in the recording, or `None` if the node had no further output.
     pub recorded_output: Option<Output>,
 }
 
@@ -115,6 +115,7 @@ pub fn branch(
             tracer.record_state(player.node());
         }
     }
+    // `standing` returns Raft's soft state.
     let final_soft_state = player.node().standing();
     let recorded_soft_state = replay_unchanged(flight, flight.steps.len()).soft_state;
     let mut outcome = BranchOutcome {
@@ -128,7 +129,7 @@ pub fn branch(
     };
     let Some((step_index, difference)) = first_difference else { return Ok(outcome) };
     let diverged_at = tracer.now;
-    let replayed_output = difference.found.map(|boxed_output| *boxed_output);
+    let replayed_output: Option<Output> = difference.found.map(|boxed_output| *boxed_output);
     // The recording has only a digest of each output, so a replay must reproduce the output itself.
     let recorded_output = replay_unchanged(flight, step_index + 1).last_output;
     outcome.divergence = Some(Divergence {
@@ -162,6 +163,7 @@ struct RecordedInput<'a> {
 fn find_input(flight: &Flight, input_number: usize) -> Result<RecordedInput<'_>, BranchError> {
     let inputs = flight.steps.iter().enumerate().filter_map(|(step_index, step)| match step {
         Step::Input(at, input) => Some(RecordedInput { step_index, at: *at, input }),
+        // `Said` is a return value of the state machine.
         Step::Output(_) | Step::Timeout(_) | Step::Settled | Step::Said(_) => None,
     });
     if input_number > 0
@@ -173,6 +175,8 @@ fn find_input(flight: &Flight, input_number: usize) -> Result<RecordedInput<'_>,
 }
 
 /// Updates the trace and the disk after a step with the same outputs as in the recording.
+///
+/// The disk follows the recording, so that it can complete the operations that are pending when the branch begins.
 fn record_matching_step(
     flight: &Flight,
     step_index: usize,
@@ -229,14 +233,14 @@ fn is_disk_result(input: &Input) -> bool {
     }
 }
 
-/// Where a replay without changes has ended.
+/// The result of a replay that omits no input.
 struct UnchangedReplay {
     /// Output of the last step, if that step is an output.
     last_output: Option<Output>,
     soft_state: Option<SoftState>,
 }
 
-/// Replays the first `step_count` steps without changes.
+/// Replays the first `step_count` steps, and omits no input.
 fn replay_unchanged(flight: &Flight, step_count: usize) -> UnchangedReplay {
     let mut player = flight.player();
     let mut last_output = None;
@@ -322,6 +326,7 @@ impl BranchWorld<'_> {
             if next_at > until {
                 return Ok(());
             }
+            // An overdue event must not turn the clock back.
             self.now = self.now.max(next_at);
             let now = self.now;
             if let Some(result) = self.disk.take_due_result(now) {

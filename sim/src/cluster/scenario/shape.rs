@@ -6,6 +6,7 @@
 //!
 //! A run takes place in the *pure world*, which drives sans-IO nodes, or in the *turmoil world*, which runs them over
 //! QUIC. *Clients* send the commands of the application. A *program* is any other simulated client or operator.
+//! The module `times` describes the phases of a run.
 
 use core::net::SocketAddr;
 use core::num::NonZeroU16;
@@ -14,7 +15,6 @@ use std::collections::BTreeMap;
 
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::node::{Gossip, Limits, Partitioning};
-
 use rivven_cluster::partition::metadata::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use rivven_cluster::partition::planner::steps;
 use rivven_cluster::partition::{controller, replicas};
@@ -112,7 +112,7 @@ pub struct Shape {
     /// Whether leaders use read leases. If so, no clock jumps, and none drifts by more than [`LEASE_DRIFT_PPM_MAX`].
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub lease_reads: bool,
-    /// The state machine of the built-in application.
+    /// The state machine of the built-in application. It is unrelated to the *programs* that act as clients.
     #[serde(default, skip_serializing_if = "is_default")]
     pub program: Program,
     /// Whether the state machine runs off the node's task, so that the node continues while a call is in progress.
@@ -142,7 +142,7 @@ pub struct Shape {
     /// Maximum padding of a record, in bytes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub record_bytes_max: u64,
-    /// Whether one producer has a timeout of a few milliseconds, which its delayed batches outlast. A `trial` ignores it.
+    /// Whether one producer times out after a few milliseconds, before its delayed batches arrive. Ignored in a `trial`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_hasty_producer: bool,
     /// Whether an idle store does its maintenance (compaction).
@@ -163,7 +163,7 @@ pub struct Shape {
     /// Whether an operator keeps changing the permissions of some clients.
     #[serde(default, skip_serializing_if = "is_default")]
     pub restricts: bool,
-    /// Whether the programs to which those permissions apply lose and regain their access.
+    /// Whether the programs to which `restricts` applies lose and regain their access.
     #[serde(default)]
     pub suspends_access: bool,
     /// Whether an operator adds the last joining node, at about the time when it asks to join.
@@ -175,8 +175,8 @@ pub struct Shape {
     /// Whether nodes gossip at `0.0.0.0` and must find their own addresses, in the pure world.
     #[serde(default, skip_serializing_if = "is_default")]
     pub gossips_at_wildcard: bool,
-    /// The liveness requirement for every call of every program. With `None`, the cluster only has to serve the
-    /// application's clients after the faults.
+    /// Makes the run a *trial*, which has this liveness requirement for every call of every program. With `None`, the cluster
+    /// only has to serve the application's clients after the faults.
     #[serde(default, skip_serializing_if = "is_default")]
     pub trial: Option<Trial>,
     /// Whether the settings that have no field here are the defaults of production, instead of shorter times.
@@ -192,7 +192,7 @@ pub struct Shape {
     /// then writes steadily to one partition.
     #[serde(default, skip_serializing_if = "is_default")]
     pub distance: u64,
-    /// Whether `pace` keeps slowing the clients down after all faults have ended, except in a graceful trial.
+    /// Whether `pace` keeps slowing the clients down after all faults have ended. Ignored in a graceful `trial`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub keeps_pace: bool,
     /// Factor by which clients lengthen their pauses while lasting faults are checked; 0 is the same as 1.
@@ -309,9 +309,9 @@ const AMPLE_APPENDS_IN_FLIGHT: u64 = 128;
 
 /// Time by which the faults of a short run have ended, in milliseconds.
 const SHORT_RUN_FAULTS_END_MS: u64 = 20_000;
-/// Time after which the nodes are upgraded, in milliseconds. In short runs it is half as long.
+/// Start of the rolling upgrade, in milliseconds. Short runs halve it.
 const UPGRADE_AT_MS: u64 = 5000;
-/// Time between the upgrades of two nodes, in milliseconds. In short runs it is half as long, too.
+/// Time between the upgrades of two nodes, in milliseconds. Short runs halve it.
 const UPGRADE_INTERVAL_MS: u64 = 1300;
 /// Time for which a node returns to the earlier version, in milliseconds.
 const ROLLBACK_DURATION_MS: u64 = 3000;
@@ -356,7 +356,7 @@ impl Shape {
             nodes,
             newcomers: joiner_count.min(nodes - 1),
             racks: *pick(rng, &[0, 2, 3, 3]),
-            replace_after: *pick(rng, &[0, 0, 4000]),
+            replace_after: *pick(rng, &[DISABLED, DISABLED, 4000]),
             clients: rng.between(2, 6),
             election_min,
             election_max: election_min + rng.between(50, 300),
@@ -375,7 +375,7 @@ impl Shape {
             write_micros: (write_min_micros, write_min_micros + *pick(rng, &[100, 4000, 20_000])),
             slow_write_in: rng.between(2, 60),
             slow_write: *pick(rng, &[10, 100, 400]),
-            // Mostly the segment log, as in production.
+            // 10% redb, 20% the in-memory model, and 70% the segment log, which production uses.
             store: match rng.below(10) {
                 0 => Store::Redb,
                 1 | 2 => Store::Batches,
@@ -393,13 +393,13 @@ impl Shape {
             shape.slow_write_in = shape.slow_write_in.max(10);
         }
         shape.plan_phases(rng);
-        shape.gossip_period = *pick(rng, &[0, 0, 200, 1000, 1000]);
-        shape.beat_interval = *pick(rng, &[0, 100, 300]);
-        shape.relieve_after = *pick(rng, &[0, 3000]);
-        shape.upgrade_at = *pick(rng, &[0, 0, UPGRADE_AT_MS]);
+        shape.gossip_period = *pick(rng, &[DISABLED, DISABLED, 200, 1000, 1000]);
+        shape.beat_interval = *pick(rng, &[DISABLED, 100, 300]);
+        shape.relieve_after = *pick(rng, &[DISABLED, 3000]);
+        shape.upgrade_at = *pick(rng, &[DISABLED, DISABLED, UPGRADE_AT_MS]);
         shape.choose_workloads(rng, scale);
         if shape.has_partitions() && shape.has_upgrade() {
-            shape.downgrade_at = *pick(rng, &[0, ROLLBACK_AT_MS]);
+            shape.downgrade_at = *pick(rng, &[DISABLED, ROLLBACK_AT_MS]);
         }
         shape
     }
@@ -412,8 +412,8 @@ impl Shape {
             nodes: node_count,
             newcomers: if node_count == 4 { 1 } else { 0 },
             store: *pick(rng, &[Store::Batches, Store::Batches, Store::Segments]),
-            gossip_period: *pick(rng, &[0, 0, 200]),
-            beat_interval: *pick(rng, &[0, 0, 100]),
+            gossip_period: *pick(rng, &[DISABLED, DISABLED, 200]),
+            beat_interval: *pick(rng, &[DISABLED, DISABLED, 100]),
             coordinators: *pick(rng, &[0, 0, 0, 4]),
             program: *pick(rng, &[Program::Map, Program::Ledger, Program::LedgerUpgrade]),
             snapshot_entries: *pick(rng, &[100_000, 3, 10]),
@@ -421,7 +421,7 @@ impl Shape {
             snapshot_part_bytes: *pick(rng, &[1000, 100]),
             append_bytes_max: *pick(rng, &[AMPLE_APPEND_BYTES, 1]),
             appends_in_flight_max: *pick(rng, &[AMPLE_APPENDS_IN_FLIGHT, 1]),
-            stall_micros: *pick(rng, &[0, 30_000]),
+            stall_micros: *pick(rng, &[DISABLED, 30_000]),
             offloads: *pick(rng, &[false, true]),
             clients: rng.between(2, 4),
             think: (20, 200),
@@ -459,15 +459,17 @@ impl Shape {
         }
         self.ends_early = kind != Kind::Long;
         if kind == Kind::Operation && scale != Scale::Full {
+            // The fault phase is halved, and the rollback must stay within it.
             self.end_faults_at(self.faults_until / 2);
             self.downgrade_at /= 2;
         } else if kind.is_short() {
             self.end_faults_at(self.faults_until / 5);
-            // The nodes are upgraded during the faults. The rollback follows the last upgrade by `variant` milliseconds,
-            // when the cluster is about to raise its feature level.
+            // The nodes are upgraded during the faults.
             self.upgrade_at /= 2;
             if self.has_rollback() {
-                self.downgrade_at = self.upgraded_at(self.nodes) + variant;
+                // The rollback closely follows the last upgrade, when the cluster is about to raise its feature level.
+                let rollback_delay_ms = variant;
+                self.downgrade_at = self.upgraded_at(self.nodes) + rollback_delay_ms;
             }
         }
     }
@@ -510,7 +512,7 @@ impl Shape {
         self.nodes = initial_member_count;
         self.newcomers = 0;
         self.cancel_upgrade();
-        self.replace_after = 0;
+        self.replace_after = DISABLED;
         self.store = Store::Batches;
         self.proposals_max = 1000;
         self.append_bytes_max = AMPLE_APPEND_BYTES;
@@ -531,6 +533,7 @@ impl Shape {
         self.appends_in_flight_max = AMPLE_APPENDS_IN_FLIGHT;
         self.snapshot_part_bytes = self.snapshot_part_bytes.max(1000);
         self.snapshot_entries = *pick(rng, &[30, 300]);
+        // These lower bounds also replace `DISABLED`, which switches gossip and partitions on.
         self.gossip_period = self.gossip_period.max(200);
         self.beat_interval = self.beat_interval.max(100);
         self.coordinators = 6;
@@ -539,7 +542,7 @@ impl Shape {
 
     /// Returns `true` if the nodes have partitions.
     pub(crate) fn has_partitions(&self) -> bool {
-        self.beat_interval > 0
+        self.beat_interval != DISABLED
     }
 
     /// Returns `true` if the built-in application has the ledger next to its key-value store, at least after an upgrade.
@@ -549,12 +552,12 @@ impl Shape {
 
     /// Returns `true` if the nodes gossip.
     pub(crate) fn has_gossip(&self) -> bool {
-        self.gossip_period > 0
+        self.gossip_period != DISABLED
     }
 
     /// Returns `true` if the nodes start with an earlier version.
     pub(crate) fn has_upgrade(&self) -> bool {
-        self.upgrade_at > 0
+        self.upgrade_at != DISABLED
     }
 
     /// Returns `true` if the nodes are upgraded at fixed times, and not by an operator's procedure.
@@ -564,13 +567,13 @@ impl Shape {
 
     /// Returns `true` if one node returns to the earlier version for a while.
     pub(crate) fn has_rollback(&self) -> bool {
-        self.downgrade_at > 0
+        self.downgrade_at != DISABLED
     }
 
     /// Lets all nodes run the current version throughout.
     pub(crate) fn cancel_upgrade(&mut self) {
-        self.upgrade_at = 0;
-        self.downgrade_at = 0;
+        self.upgrade_at = DISABLED;
+        self.downgrade_at = DISABLED;
     }
 
     /// Lets all parts of the workload run throughout.
@@ -651,25 +654,17 @@ impl Shape {
             return Limits { snapshot_entries: self.snapshot_entries, ..defaults };
         }
         Limits {
-            snapshot_bytes: if self.snapshot_bytes > 0 {
-                self.snapshot_bytes
-            } else {
-                defaults.snapshot_bytes
-            },
-            retained_bytes: if self.retained_bytes > 0 {
-                self.retained_bytes
-            } else {
-                defaults.retained_bytes
-            },
+            snapshot_bytes: size_or_default(self.snapshot_bytes, defaults.snapshot_bytes),
+            retained_bytes: size_or_default(self.retained_bytes, defaults.retained_bytes),
             proposals_max: to_usize(self.proposals_max),
             snapshot_entries: self.snapshot_entries,
             retained_entries: self.retained_entries,
             snapshot_part_bytes: self.snapshot_part_bytes,
             replace_after: Duration::from_millis(self.replace_after),
             lease_reads: self.lease_reads,
-            // It must exceed the 500 ms within which peers reconnect to a new process.
+            // The delay before a bootstrap must exceed the 500 ms within which peers reconnect to a new process.
             founding_delay: Duration::from_millis(600),
-            // The limit is small, so that some answers have to wait for the next turn.
+            // The limit is small, so that the node yields between its answers.
             answer_bytes_per_turn: 200,
             ..defaults
         }
@@ -689,15 +684,17 @@ impl Shape {
     pub fn first_start_at(&self, node: u64) -> u64 {
         if self.is_successor(node) {
             let last_non_successor = self.nodes - self.successors;
-            let rank = node - last_non_successor;
-            return self.goes_on_at + SUCCESSOR_DELAY_MS * rank;
+            let successor_number = node - last_non_successor;
+            let survivor_restart_ms = self.goes_on_at;
+            return survivor_restart_ms + SUCCESSOR_DELAY_MS * successor_number;
         }
         if node <= self.initial_members() {
             return 0;
         }
-        // Joining nodes start after 2 s. The arbitrary factor scatters their starts over the next `spread_ms`.
+        let earliest_join_ms = 2000;
         let spread_ms = if self.is_short() { 4000 } else { 9000 };
-        2000 + (node * 3701) % spread_ms
+        // The arbitrary factor scatters the starts of the joining nodes.
+        earliest_join_ms + (node * 3701) % spread_ms
     }
 
     /// Returns the peers in the configuration of a node.
@@ -716,7 +713,7 @@ impl Shape {
     /// Returns `true` if `node` is configured as a voter rather than as a standby learner.
     pub fn votes(&self, node: u64) -> bool {
         // If voters can be replaced, each joining node with an odd ID is a standby.
-        let has_standbys = self.replace_after > 0;
+        let has_standbys = self.replace_after != DISABLED;
         node <= self.initial_members() || !has_standbys || node.is_multiple_of(2)
     }
 
@@ -732,11 +729,12 @@ impl Shape {
         let scaled_timing =
             swim::Timing { period, probe_timeout: period / 2, gossip_interval: period / 5, ..lan };
         let timing = if self.has_defaults { lan } else { scaled_timing };
+        let zone_count = 3;
         Some(Gossip {
             cluster: "simulated".parse().expect("a sound name"),
             address,
             seeds: seed_nodes.into_iter().map(seed_address).collect(),
-            zone: u16::try_from(node % 3).unwrap_or_default(),
+            zone: u16::try_from(node % zone_count).unwrap_or_default(),
             timing,
             datagram_max: 1100,
         })
@@ -765,9 +763,10 @@ impl Shape {
 
     /// Returns the feature level of a node that starts at time `at_ms`, in milliseconds.
     pub fn feature_level_at(&self, node: u64, at_ms: u64) -> u16 {
-        let is_in_rollback = (self.downgrade_at..self.downgrade_at + ROLLBACK_DURATION_MS).contains(&at_ms);
+        let is_during_rollback =
+            (self.downgrade_at..self.downgrade_at + ROLLBACK_DURATION_MS).contains(&at_ms);
         let awaits_upgrade = self.has_upgrade() && at_ms < self.upgraded_at(node);
-        let is_rolled_back = self.has_rollback() && node == ROLLED_BACK_NODE && is_in_rollback;
+        let is_rolled_back = self.has_rollback() && node == ROLLED_BACK_NODE && is_during_rollback;
         // An `old_level` of 0 stands for the first level.
         let old_level = self.old_level.max(FEATURE_LEVEL_FIRST);
         if awaits_upgrade || is_rolled_back { old_level } else { FEATURE_LEVEL }
@@ -794,11 +793,14 @@ impl Shape {
         controller::Settings {
             beat_interval,
             fence_delay: beat_interval * 3,
+            // The heartbeat timeout that applies even if SWIM considers the node alive.
             silence_max: beat_interval * 8,
             unfence_hold: beat_interval * 2,
             unfence_hold_max: beat_interval * 10,
+            // The half-life of a node's count of recent fencings.
             calm: beat_interval * 30,
             replace_after: Duration::from_millis(self.relieve_after),
+            // The timeout of a stalled reassignment.
             plan_patience: beat_interval * 15,
             limits: if self.has_many_partitions() {
                 steps::Limits { per_node: 500, total: 2000 }
@@ -821,9 +823,9 @@ impl Shape {
     /// Returns the network between the hosts, without faults.
     pub(crate) fn network(&self, seed: Seed) -> NetworkFaults {
         let (min_micros, max_micros) = self.message_micros;
-        let distance_micros = self.distance * 1000;
+        let distant_delay_micros = self.distance * 1000;
         NetworkFaults::new(seed, self.nodes, min_micros..max_micros)
-            .with_distant_host(Host(DISTANT_NODE), distance_micros)
+            .with_distant_host(Host(DISTANT_NODE), distant_delay_micros)
     }
 
     /// Returns the priority of a node for the leadership.
@@ -856,6 +858,10 @@ mod defaults {
     pub(super) fn snapshot_part_bytes() -> u64 {
         256 * 1024
     }
+}
+
+fn size_or_default(bytes: u64, default_bytes: u64) -> u64 {
+    if bytes == LIBRARY_DEFAULT { default_bytes } else { bytes }
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

@@ -12,6 +12,7 @@ use super::fleet::Fleet;
 use super::host::{HostNumber, address};
 use crate::components::envelope::{self, CHANGE_POLICY};
 
+/// Sends a random request to the node on `host`, mostly as an operator. Panics if the node accepts an invalid one.
 pub(super) fn send_random(fleet: &mut Fleet, host: HostNumber) {
     let caller = if fleet.rng.chance(1, 8) { Caller::Node(fleet.random_node_id()) } else { Caller::Operator };
     let request = random_request(fleet, host);
@@ -38,6 +39,7 @@ fn random_request(fleet: &mut Fleet, host: HostNumber) -> Request {
     let highest_id = installed_ids.max().unwrap_or_default();
     let unused_id = NodeId::new(highest_id + 1).expect("not zero");
     let propose = |command| Request::Propose(Proposal::Metadata(Box::new(command)));
+    // The number of values in an arm is the weight of its request.
     match fleet.rng.below(12) {
         0..=3 => {
             let step_count = fleet.rng.between(1, 3);
@@ -53,6 +55,7 @@ fn random_request(fleet: &mut Fleet, host: HostNumber) -> Request {
         7 => {
             // This revokes the ID that the next new node is likely to get.
             let revocation = Revocation::Name(Caller::Node(unused_id).into());
+            // `Request` has no variant for a change of the access policy, so the change travels in an envelope.
             envelope::request(CHANGE_POLICY, &Change::Revoke(revocation))
         }
         8 => {
@@ -65,15 +68,15 @@ fn random_request(fleet: &mut Fleet, host: HostNumber) -> Request {
 
 /// Draws a command that creates a topic with one partition on most of the active nodes.
 fn random_topic_creation(fleet: &mut Fleet, host: HostNumber) -> Command {
-    let mut nodes: Vec<NodeId> = fleet
+    let mut replica_nodes: Vec<NodeId> = fleet
         .node(host)
         .metadata()
         .nodes()
         .filter(|(_, record)| record.state == NodeState::Active)
         .map(|(node, _)| node)
         .collect();
-    nodes.retain(|_| fleet.rng.chance(3, 4));
-    let replication_factor = nodes.len().try_into().expect("a fleet has few nodes");
+    replica_nodes.retain(|_| fleet.rng.chance(3, 4));
+    let replication_factor = replica_nodes.len().try_into().expect("a fleet has few nodes");
     let name = format!("topic{}", fleet.rng.below(3));
     let spec = TopicSpec {
         name,
@@ -82,7 +85,7 @@ fn random_topic_creation(fleet: &mut Fleet, host: HostNumber) -> Command {
         recovery: Recovery::Manual,
         retention: Retention::default(),
     };
-    Command::CreateTopic { spec, assignments: vec![nodes] }
+    Command::CreateTopic { spec, assignments: vec![replica_nodes] }
 }
 
 fn random_membership_step(fleet: &mut Fleet) -> Step {
@@ -103,22 +106,21 @@ fn random_membership_step(fleet: &mut Fleet) -> Step {
 fn must_be_rejected(fleet: &Fleet, host: HostNumber, caller: Caller, request: &Request) -> bool {
     // A node without a cluster rejects every request.
     let Some(membership) = fleet.node(host).membership() else { return true };
+    let is_operator = caller == Caller::Operator;
     if let Request::ChangeMembers(steps) = request {
         let is_invalid_step = |step: &Step| match *step {
             // A node may remove only itself.
-            Step::Remove(node) => caller != Caller::Operator && caller != Caller::Node(node),
-            Step::Promote(node) | Step::Demote(node) => {
-                caller != Caller::Operator || !membership.contains(node)
-            }
+            Step::Remove(node) => !is_operator && caller != Caller::Node(node),
+            Step::Promote(node) | Step::Demote(node) => !is_operator || !membership.contains(node),
             // No caller may request these steps directly.
             Step::AddLearner(_) | Step::Suspend(_) => true,
         };
         steps.iter().any(is_invalid_step)
     } else if let Request::AddMember { node, .. } = request {
         let is_id_used = membership.contains(*node) || membership.removed().contains(node);
-        caller != Caller::Operator || is_id_used || is_revoked(fleet, host, *node)
+        !is_operator || is_id_used || is_revoked(fleet, host, *node)
     } else if let Request::HandOver { to: Some(node) } = request {
-        caller != Caller::Operator || !membership.is_voter(*node)
+        !is_operator || !membership.is_voter(*node)
     } else {
         false
     }

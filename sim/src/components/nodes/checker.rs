@@ -16,7 +16,7 @@ use crate::components::envelope::ExportResult;
 
 /// Maximum number of open exports of a node. An export is a copy of the node's state, which a backup reads in fragments.
 const EXPORTS_MAX: usize = 4;
-/// Time for which an export stays open at least, even if it is never read.
+/// Minimum time for which an export stays open, even if it is never read.
 const EXPORT_LIFETIME_MIN: Duration = Duration::from_secs(10);
 
 /// What the reply to a request must be. A node may reject any request.
@@ -24,6 +24,7 @@ const EXPORT_LIFETIME_MIN: Duration = Duration::from_secs(10);
 pub(super) enum Expected {
     Anything,
     Rejection,
+    /// This answer to a query.
     Answer(Bytes),
     /// A reply that agrees with whether this command was applied. No other request has the same command.
     Outcome(Bytes),
@@ -37,9 +38,11 @@ type ExportId = u64;
 #[derive(Default)]
 pub(super) struct Checker {
     pub(super) verbose: bool,
+    /// Coverage: how often each situation of interest has occurred.
     pub(super) marks: MarkCounts,
+    /// The log indexes at which each command was applied.
     pub(super) applied_commands: AppliedCommands,
-    /// The IDs of the client sessions that were opened, oldest first.
+    /// The client sessions that were opened, oldest first. The ID of a session is the index of the entry that opened it.
     pub(super) sessions: Vec<LogIndex>,
     /// Number of requests that have succeeded.
     pub(super) success_count: usize,
@@ -47,7 +50,7 @@ pub(super) struct Checker {
     pub(super) expected_replies: SortedMap<(NodeId, RequestId), Expected>,
     /// Whether messages are corrupted in ways that no node can detect.
     pub(super) corrupts_messages: bool,
-    /// The unique commands with their replies, which are checked at the end of a run.
+    /// The commands of [`Expected::Outcome`] with their replies, which are checked at the end of a run.
     command_replies: Vec<(Bytes, Reply)>,
     /// The exports that are certainly still open, with the times at which they were opened.
     open_exports: SortedMap<NodeId, SortedMap<ExportId, Instant>>,
@@ -91,6 +94,7 @@ impl Checker {
         match (expected, reply) {
             (Expected::Outcome(command), reply) => self.command_replies.push((command, reply)),
             (Expected::Export(export_id), reply) => self.check_export(now, node, export_id, &reply),
+            // This also covers `Expected::Rejection`.
             (Expected::Anything, _) | (_, Reply::Rejected(_)) => {}
             (Expected::Answer(expected_answer), Reply::Answer { answer, .. })
                 if answer == expected_answer => {}
@@ -118,8 +122,7 @@ impl Checker {
     fn check_export(&mut self, now: Instant, node: NodeId, export_id: ExportId, reply: &Reply) {
         let exports = self.open_exports.entry(node).or_default();
         // The request may have closed its own export, and older exports may have expired.
-        exports
-            .retain(|other_id, opened_at| *other_id != export_id && now < *opened_at + EXPORT_LIFETIME_MIN);
+        exports.retain(|id, opened_at| *id != export_id && now < *opened_at + EXPORT_LIFETIME_MIN);
         let Reply::Answer { answer, .. } = reply else { return };
         let result = ExportResult::decode(answer);
         if result == ExportResult::Opened {
@@ -129,13 +132,15 @@ impl Checker {
         self.marks.add_if(Mark::Exported, result == ExportResult::Fragment);
     }
 
+    /// Checks a message that `node` sends.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other messages have no rule")]
     pub(super) fn check_message(&mut self, node: NodeId, message: &Message) {
         if self.corrupts_messages {
             return;
         }
         match message {
-            // A leader answers a proposal that another node has forwarded. `Reply::Unknown` neither accepts nor rejects it.
+            // A leader answers a proposal that another node, `call.node`, has forwarded. `Reply::Unknown` neither accepts nor
+            // rejects it.
             Message::Forwarded { call, reply } if call.node != node && **reply != Reply::Unknown => {
                 let is_first_answer = self.answered_forwards.insert(*call);
                 assert!(is_first_answer, "node {node} handles {call:?} twice");
@@ -149,7 +154,8 @@ impl Checker {
                     *received_bytes <= self.snapshot_lengths[&at.index],
                     "node {node} accepts bytes beyond a snapshot"
                 );
-                self.marks.add_if(Mark::Transferred, *is_done && *received_bytes > 0);
+                let has_completed_transfer = *is_done && *received_bytes > 0;
+                self.marks.add_if(Mark::Transferred, has_completed_transfer);
             }
             _ => {}
         }
@@ -159,8 +165,11 @@ impl Checker {
         if self.verbose {
             println!("{event:?}");
         }
-        let is_unreadable = matches!(event, Event::SnapshotUnreadable { .. });
-        assert!(self.corrupts_messages || !is_unreadable, "a corrupt snapshot has reached the state machine");
+        let is_snapshot_unreadable = matches!(event, Event::SnapshotUnreadable { .. });
+        assert!(
+            self.corrupts_messages || !is_snapshot_unreadable,
+            "a corrupt snapshot has reached the state machine"
+        );
         self.marks.add_if(Mark::Repaired, matches!(event, Event::RecordsRepaired { .. }));
     }
 

@@ -1,6 +1,13 @@
 //! The operations that a node runs on its database in jobs: maintenance, checkpoints, transfers and audits.
 //!
 //! A node runs a *round* of maintenance about once a second, and for each chunk of a transfer that it receives.
+//!
+//! The [parent module](super) defines *call*, *journal*, *revision* and *head*. In addition:
+//!
+//! - The *position* is the revision that the node's log has reached. The database has a *gap* if it does not match it.
+//! - A *transfer* closes a gap. It consists of *chunks*, and a large chunk travels in several *fragments*.
+//! - The *spool* is a file that buffers an incoming copy of the state.
+//! - The *ballast* is a padding file, which is deleted when the disk is full.
 
 use core::time::Duration;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -23,7 +30,7 @@ use crate::base::id::{LogIndex, NodeId};
 use crate::base::primitives::lock;
 use crate::base::time::Instant;
 
-/// Shortest time between two ticks, in which transfers count their timeouts. A round ticks only if this much time has passed.
+/// Minimum time between two *ticks*. Transfers measure their timeouts and backoffs in ticks.
 const TICK_INTERVAL: Duration = Duration::from_millis(900);
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// Number of chunks of a spool that one round verifies or installs.
@@ -36,11 +43,11 @@ pub(crate) struct Maintenance {
     pub(crate) feature_level: u16,
     /// Index of the node's durable snapshot.
     pub(crate) durable_snapshot_index: LogIndex,
-    /// Whether the first write to the node's log store since its start is durable. It saves the snapshot of a forced
-    /// recovery.
+    /// Whether the first write to the node's log store since its start is durable. After a forced recovery, that write saves
+    /// the new snapshot.
     pub(crate) is_first_write_durable: bool,
-    /// The last index of the node's log, against which the round checks the database for a gap. `None` if the node knows
-    /// that there is none.
+    /// The last index of the node's log, against which the round checks the database for a gap. `None` skips the check,
+    /// because the node knows that there is no gap.
     pub(crate) gap_check_last_index: Option<LogIndex>,
     /// The node that is the source of a transfer, and the encoded [`Fragment`] that it has sent.
     pub(crate) chunk: Option<(NodeId, Bytes)>,
@@ -51,7 +58,7 @@ pub(crate) struct Maintenance {
 pub(crate) struct Round {
     pub(crate) report: Report,
     pub(crate) resources: Resources,
-    /// The encoded request for the next chunk of a transfer.
+    /// The encoded [`Request`] for the next chunk of a transfer.
     pub(crate) request: Bytes,
 }
 
@@ -110,7 +117,8 @@ pub(crate) struct Report {
     pub(crate) stored: Option<(u64, Duration)>,
     /// Next deadline of the state machine, if the database was checked.
     pub(crate) deadline: Option<Duration>,
-    /// Whether the database has calls, but no snapshot has any yet. Only such a snapshot can detect a foreign database.
+    /// Whether the database has calls, but all snapshots so far are empty. A node needs a nonempty snapshot to detect the
+    /// database of another cluster.
     pub(crate) wants_snapshot: bool,
 }
 
@@ -126,7 +134,7 @@ impl DatabaseHandle {
         lock(&self.0)
     }
 
-    /// Runs `work` under the engine's lock. Its error is final: every later call returns it, too.
+    /// Runs `work` under the engine's lock. Its error is final: every later operation returns it, too.
     pub(super) fn run_guarded<T>(
         &self,
         work: impl FnOnce(&mut Engine) -> DatabaseResult<T>,
@@ -134,7 +142,7 @@ impl DatabaseHandle {
         self.lock().run_guarded(work)
     }
 
-    /// Commits the open transaction, and runs `work`. That function must only read, so its error does not fail later calls.
+    /// Commits the open transaction, and runs `work`, which must only read. An error of `work` is not final.
     pub(super) fn commit_and_read<T>(
         &self,
         work: impl FnOnce(&mut Engine) -> DatabaseResult<T>,
@@ -188,7 +196,7 @@ impl DatabaseHandle {
     pub(crate) fn maintain(&self, maintenance: Maintenance) -> Result<Round, CallError> {
         self.run_guarded(|engine| {
             let mut round = Round::default();
-            // A crash before the first write repeats a recovery, which needs the journal after the previous snapshot.
+            // A crash before the first write repeats a forced recovery, which needs the journal after the previous snapshot.
             if maintenance.is_first_write_durable || !engine.began_with_recovery {
                 engine.durable_snapshot_index = maintenance.durable_snapshot_index;
             }
@@ -205,14 +213,13 @@ impl DatabaseHandle {
 
     /// Answers a request with a chunk, or with the next fragment of one.
     pub(crate) fn serve(&self, options: ServeOptions, request: &[u8]) -> Result<Bytes, CallError> {
-        let ServeOptions { to: receiver_id, bytes: target_bytes, .. } = options;
         // A corrupt request gets an empty answer, after which the receiver asks again.
         let Some(request) = Request::decode(request) else { return Ok(Bytes::new()) };
         let plan = self.commit_and_read(|engine| engine.plan_read(options, &request))?;
-        let fragment_bytes_max = plan.fragment_bytes_max(target_bytes);
+        let fragment_bytes_max = plan.fragment_bytes_max(options.bytes);
         // After a failed read, release the receiver's view: a later view may no longer have the unreadable row.
-        let whole_chunk = catch_failure(|| plan.read(&request, target_bytes))
-            .inspect_err(|_| self.lock().transfer_source.on_read_failed(receiver_id))?;
+        let whole_chunk = catch_failure(|| plan.read(&request, options.bytes))
+            .inspect_err(|_| self.lock().transfer_source.on_read_failed(options.to))?;
         let chunk_length = whole_chunk.bytes.len();
         // An offset beyond the end belongs to another chunk, so start this one from its beginning.
         let offset = if request.offset < chunk_length { request.offset } else { 0 };
@@ -222,8 +229,9 @@ impl DatabaseHandle {
             offset,
             bytes: whole_chunk.bytes.slice(offset..end_offset),
         };
+        // Cache a chunk of several fragments for the receiver's next requests.
         if chunk_length > fragment_bytes_max
-            && let Some(receiver) = self.lock().transfer_source.receivers.get_mut(&receiver_id)
+            && let Some(receiver) = self.lock().transfer_source.receivers.get_mut(&options.to)
         {
             receiver.fragmented_chunk =
                 Some(FragmentedChunk { receiver_state: request.receiver_state, whole_chunk });
@@ -306,12 +314,13 @@ impl Engine {
         let Round { report, resources, .. } = round;
         self.resume_spool()?;
         report.gap = self.find_gap(last_log_index)?;
+        // The anchor is a record in the database. It names the snapshots that belong to the same history as the rows.
         if self.is_anchored() {
             self.position.trust();
         }
         if report.gap.is_some() {
             if self.is_installing() || self.incoming.backoff_ticks_left > 0 {
-                // The delay is this node's own. Report an empty chunk as progress, so that the node keeps its source.
+                // This node causes the delay. Report an empty chunk as progress, so that it does not switch to another source.
                 let stored_bytes = 0;
                 report.stored = Some((stored_bytes, TICK_INTERVAL));
             } else if let Some((source, encoded_fragment)) = received_fragment {
@@ -328,14 +337,15 @@ impl Engine {
             report.gap = self.find_gap(last_log_index)?;
         }
         self.position.on_gap_checked(report.gap);
-        // Once the database is usable, the node acknowledges entries, so a crash must not take the state away again.
+        // Once the database is usable, the node acknowledges entries, so the state must be durable.
         self.commit(SyncMode::forced_if(self.position.is_usable()))?;
         if self.position.is_usable() {
             self.position.trust();
             self.discard_spool()?;
             self.incoming = IncomingTransfer::default();
             if self.is_at_head() {
-                // Below feature level 6, a copy does not name its version. The rows have at least that of the snapshot.
+                // Below feature level 6, a copy does not name the version of its state machine. The snapshot's version is a
+                // lower bound.
                 let snapshot_version = self.position.snapshot_version();
                 if self.recorded_version.is_none_or(|version| version < snapshot_version) {
                     self.recorded_version = Some(snapshot_version);
@@ -365,6 +375,7 @@ impl Engine {
         report.size = self.header.rows_bytes;
         report.wants_snapshot =
             self.position.is_usable() && self.position.revision().has_calls() && !self.has_nonempty_snapshot;
+        // A slow receiver retains the whole journal.
         let journal_retention = self.transfer_source.receiver_blocking_trim.map(|node| Retention {
             bytes: self.header.journal_bytes,
             purpose: DatabaseReader::Transfer(node),

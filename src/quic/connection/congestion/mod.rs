@@ -79,9 +79,10 @@ impl Controller for CorrectedCubic {
             self.first_ack_at = Some(now);
         }
         let smoothed_rtt = rtt.get();
-        let min_rtt = self.min_rtt_estimator.on_ack(now, sent_at, app_limited, rtt.min());
+        let lifetime_min_rtt = rtt.min();
+        let min_rtt = self.min_rtt_estimator.on_ack(now, sent_at, app_limited, lifetime_min_rtt);
         self.ceiling.on_ack(now, acked_bytes, min_rtt, smoothed_rtt);
-        // CUBIC's window must not grow while it is not fully used, so the ceiling counts as a limit of the application.
+        // CUBIC's window must not grow while it is not fully used, so a connection at its ceiling counts as app-limited.
         let is_ceiling_limited = self.ceiling.bytes().is_some_and(|ceiling| ceiling < self.cubic.window());
         self.cubic.on_ack(now, sent_at, acked_bytes, app_limited || is_ceiling_limited, rtt);
         self.floor.on_ack(now, acked_bytes, app_limited, min_rtt, smoothed_rtt);
@@ -109,7 +110,7 @@ impl Controller for CorrectedCubic {
         self.last_recovery = Some(recovery);
         self.cubic.on_congestion_event(now, sent_at, is_persistent, lost_bytes);
         let window = self.cubic.window();
-        // Another reduction would leave 70% of the window. Make it if even that exceeds the bytes that have survived.
+        // A reduction keeps 70% of the window. Reduce it again if those 70% still exceed the surviving bytes.
         let needs_further_reduction =
             window <= INITIAL_WINDOW_BYTES && recovery.surviving_bytes < window * 7 / 10;
         if needs_further_reduction {

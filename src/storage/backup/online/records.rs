@@ -2,6 +2,8 @@
 //!
 //! A node stores the batches of all its partitions in the order in which they were written. So the partition whose copy is
 //! furthest behind in time is read next, and each node passes through its segments once.
+//!
+//! A [`LogCopy`] copies one partition in *steps*. A [`Gap`] is a range of records that the backup lacks.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -22,7 +24,7 @@ use crate::storage::backup::{BackupError, Gap, OnGap};
 
 /// Maximum number of partitions that are read at a time.
 const CONCURRENT_STEPS_MAX: usize = 8;
-/// Total size of a round, which is one read of every partition. It bounds the batch positions that a node must cache.
+/// Total size of a *round*, which is one read of every partition. It bounds how much of its index a node must cache.
 const ROUND_BYTES: u32 = 8 * 1024 * 1024;
 /// Minimum size of a read, in bytes.
 const READ_BYTES_MIN: u32 = 32 * 1024;
@@ -40,7 +42,7 @@ pub(super) struct CopiedRecords {
     pub(super) gaps: Vec<Gap>,
 }
 
-/// The order in which copies continue. The lowest comes first.
+/// The order in which copies continue. The fields are compared in order, and the lowest value comes first.
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 struct Priority {
     latest_batch_time: WallSeconds,
@@ -51,6 +53,7 @@ struct Priority {
 /// Schedules the steps of all [`LogCopy`]s.
 struct RecordCopier<'a> {
     client: &'a dyn StepRunner,
+    /// Whether a gap fails the backup, or is only reported.
     on_gap: OnGap,
     metadata: Metadata,
     /// Maximum size of one read.
@@ -71,19 +74,19 @@ pub(super) async fn copy(
     on_gap: OnGap,
     output: &mut Output<'_>,
 ) -> Result<CopiedRecords, OnlineBackupError> {
-    let (_, metadata) = client.metadata().await?;
+    let (_read_index, metadata) = client.metadata().await?;
     // The ID of a topic is the index of the entry that created it.
     let is_in_backup = |topic: &TopicId| topic.value() <= last_index.value();
     let mut topics: BTreeSet<TopicId> = metadata.topics().map(|(id, _)| id).filter(is_in_backup).collect();
     let partitions: Vec<PartitionId> =
         metadata.all_partitions().map(|(id, _)| id).filter(|id| is_in_backup(&id.topic)).collect();
     let reads_per_round = saturating_u32(partitions.len().max(1));
-    let read_bytes = (ROUND_BYTES / reads_per_round).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
+    let read_bytes_max = (ROUND_BYTES / reads_per_round).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
     let mut copier = RecordCopier {
         client,
         on_gap,
         metadata,
-        read_bytes,
+        read_bytes: read_bytes_max,
         ready_copies: SortedMap::new(),
         running_steps: Vec::new(),
         stalled_copies: Vec::new(),
@@ -99,6 +102,7 @@ pub(super) async fn copy(
     gaps.retain(|gap| topics.contains(&gap.partition.topic));
     let (kept_partitions, deleted_partitions): (Vec<PartitionId>, Vec<PartitionId>) =
         partitions.into_iter().partition(|id| topics.contains(&id.topic));
+    // The backup may already contain records of these partitions.
     for partition in deleted_partitions {
         output.writer.write_change(Change { partition, what: What::Remove })?;
     }
@@ -113,7 +117,7 @@ impl RecordCopier<'_> {
         let mut next_refresh_at = self.client.now();
         loop {
             while self.running_steps.len() < CONCURRENT_STEPS_MAX
-                && let Some((_, copy)) = self.ready_copies.pop_first()
+                && let Some((_priority, copy)) = self.ready_copies.pop_first()
             {
                 self.begin_step(copy)?;
             }
@@ -122,7 +126,7 @@ impl RecordCopier<'_> {
                 && (self.running_steps.is_empty() || next_refresh_at <= self.client.now())
             {
                 self.client.sleep(next_refresh_at.saturating_since(self.client.now())).await;
-                let (_, metadata) = self.client.metadata().await?;
+                let (_read_index, metadata) = self.client.metadata().await?;
                 self.metadata = metadata;
                 next_refresh_at = self.client.now() + METADATA_REFRESH_INTERVAL;
                 for copy in core::mem::take(&mut self.stalled_copies) {
@@ -163,15 +167,18 @@ impl RecordCopier<'_> {
             return Ok(());
         };
         let address_of = |id: NodeId| self.metadata.node(id).map(|node| node.address.clone());
-        let Some(leader) = partition_state.leader.and_then(address_of) else {
+        let Some(leader_address) = partition_state.leader.and_then(address_of) else {
             return self.retry_or_give_up(copy, &CopyError::NoLeader);
         };
         let follower_ids =
             partition_state.in_sync.iter().copied().filter(|id| Some(*id) != partition_state.leader);
-        let followers = follower_ids.filter_map(address_of).collect();
-        let epoch = partition_state.leader_epoch;
-        let read_bytes = self.read_bytes;
-        let replicas = ReplicaSet { partition: copy.partition, epoch, leader, followers, read_bytes };
+        let replicas = ReplicaSet {
+            partition: copy.partition,
+            epoch: partition_state.leader_epoch,
+            leader: leader_address,
+            followers: follower_ids.filter_map(address_of).collect(),
+            read_bytes: self.read_bytes,
+        };
         self.running_steps.push(self.client.step(copy, replicas));
         Ok(())
     }
@@ -200,6 +207,7 @@ impl RecordCopier<'_> {
         self.on_gap.add_or_fail(&mut self.gaps, gap)
     }
 
+    /// Reports each damaged range of a copy as a gap. Fails if the backup must have no gaps.
     fn report_damaged_ranges(&mut self, copy: LogCopy) -> Result<(), BackupError> {
         for offsets in copy.damaged_ranges {
             self.on_gap.add_or_fail(&mut self.gaps, Gap::damaged(&self.metadata, copy.partition, offsets))?;

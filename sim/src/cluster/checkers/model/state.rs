@@ -1,4 +1,6 @@
-//! (Ours) The state of a cluster at one index of its log. Consecutive states share the parts that are equal.
+//! (Ours, not from a paper) The state of a cluster at one index of its log.
+//!
+//! Consecutive states share the parts that are equal.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -23,7 +25,7 @@ use crate::cluster::checkers::transactions::Keys;
 /// The state after a committed entry. A part is `None` if an entry that it depends on is missing, or if the run does not use it.
 #[derive(Clone)]
 pub(crate) struct State {
-    /// The last applied entry.
+    /// The last applied log entry.
     pub(crate) entry: Entry,
     /// The metadata command in `entry` and its result, if there is one.
     pub(crate) metadata_command: Option<Arc<Ordered>>,
@@ -47,7 +49,7 @@ pub(crate) struct State {
 }
 
 impl State {
-    /// Creates a state whose predecessor is unknown.
+    /// Creates a state whose predecessor is unknown. It has no members until [`Self::copy_derived_parts`] is called.
     pub(super) fn first(
         entry: Entry,
         cluster_state: &ClusterState,
@@ -83,6 +85,7 @@ impl State {
             next.policy = Arc::new(cluster_state.policy().clone());
         }
         let metadata = cluster_state.metadata();
+        // The topics change through a metadata command, or through a new replication factor, which has none.
         let verdict = if let Some(metadata_command) = metadata_command {
             Arc::make_mut(&mut next.topics).apply_command(metadata_command, metadata)
         } else if let Some((topic, replication_factor)) = next.topics.find_factor_change(metadata) {
@@ -94,7 +97,7 @@ impl State {
         (next, verdict)
     }
 
-    /// Copies the parts that other checkers derive from the log.
+    /// Copies the parts that other checkers derive from the log. `coordination` is the checker of sessions and transactions.
     pub(super) fn copy_derived_parts(&mut self, members: &Membership, coordination: Option<&Coordination>) {
         if *self.members != *members {
             self.members = Arc::new(members.clone());
@@ -113,27 +116,28 @@ impl State {
         }
     }
 
-    /// Returns the keys in a range with their entries, or `None` if the keys are unknown.
+    /// Returns the key-value pairs in a range, or `None` if the keys are unknown.
     pub(crate) fn entries(&self, range: &Range) -> Option<Vec<(Bytes, kv::Entry)>> {
-        let entries = self.keys.as_ref()?.iter().filter(|(key, _)| range.contains(key));
-        Some(entries.map(|(key, (entry, _version))| (key.clone(), entry.clone())).collect())
+        let keys = self.keys.as_ref()?;
+        let in_range = keys.iter().filter(|(key, _)| range.contains(key));
+        Some(in_range.map(|(key, (kv_entry, _version))| (key.clone(), kv_entry.clone())).collect())
     }
 
     /// Returns whether a key has this value, or is absent if `value` is `None`. Returns `None` if the keys are unknown.
     pub(crate) fn has_value(&self, key: &[u8], value: Option<&Bytes>) -> Option<bool> {
         let keys = self.keys.as_ref()?;
-        let current_value = keys.get(key).map(|(entry, _version)| &entry.value);
+        let current_value = keys.get(key).map(|(kv_entry, _version)| &kv_entry.value);
         Some(current_value == value)
     }
 
     /// Returns the version counter of a key, which is 0 for an absent key. Returns `None` if the keys are unknown.
     pub(crate) fn version(&self, key: &[u8]) -> Option<u64> {
         let keys = self.keys.as_ref()?;
-        Some(keys.get(key).map_or(0, |(_entry, version)| *version))
+        Some(keys.get(key).map_or(0, |(_kv_entry, version)| *version))
     }
 }
 
-/// Returns a map with these entries, which is the previous one if they have not changed.
+/// Returns a map with these pairs. Reuses the `previous` map if it has the same ones.
 fn reuse_if_equal<'a, K: Clone + Ord + 'a, V: Clone + PartialEq + 'a>(
     previous: Option<Arc<SortedMap<K, V>>>,
     pairs: impl Iterator<Item = (&'a K, &'a V)> + Clone,

@@ -21,7 +21,7 @@ use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 
 /// Time after which the driver ends a job that applies a batch of commands, in nanoseconds.
 const BATCH_TIME_SLICE: u64 = 10 * MILLISECOND;
-/// Limit of the entries or queries of a job that may do all of its work at once.
+/// The step limit of a job that does all of its work at once. A *step* applies one entry, or answers one query.
 const UNLIMITED_STEPS: u64 = u64::MAX;
 /// During a [`Slowdown`], one in this many queries is slow. Every job that applies no command counts as a query.
 const SLOW_QUERY_ONE_IN: u64 = 10;
@@ -31,7 +31,7 @@ struct Slowdown {
     fault_id: u64,
     /// Time that each command takes.
     command_time: u64,
-    /// Bound of the random time of a slow query.
+    /// Exclusive upper bound of the random time that a slow query takes.
     query_time_max: u64,
     ends_at: u64,
 }
@@ -39,7 +39,7 @@ struct Slowdown {
 /// How a misconfigured initial member differs from the others.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Mismatch {
-    /// It runs another application.
+    /// It runs another application, the *impostor*.
     Program,
     /// Its initial state has an additional key.
     State,
@@ -64,6 +64,7 @@ impl<A: Application> World<A> {
             return None;
         }
         for window in self.active_faults() {
+            // A founder is an initial member.
             if let Fault::WrongFounder { node: target, has_other_program } = window.fault
                 && target == node
             {
@@ -73,7 +74,9 @@ impl<A: Application> World<A> {
         None
     }
 
-    /// Creates the state machine with which a node starts. Fails if its database cannot be opened.
+    /// Creates the state machine with which a node starts, and wraps it to record its calls.
+    ///
+    /// Fails if its database cannot be opened.
     pub(super) fn new_state_machine(
         &mut self,
         node: u64,
@@ -142,8 +145,8 @@ impl<A: Application> World<A> {
         self.start_process(node);
     }
 
-    /// Checks that a state machine fails only at the poison command, which the fault makes fail, and that the halt tells the
-    /// operator to correct the program.
+    /// Checks that a state machine has failed only because of [`Fault::Poison`], which makes one command (the poison pill)
+    /// fail, and that the halt tells the operator to correct the program.
     pub(super) fn on_state_machine_failure(&mut self, node: u64, failure: &StateMachineFailure) {
         if self.has_state_on_disk && failure.message != INJECTED_FAULT_MESSAGE {
             return self.on_database_failure(node, &failure.to_string());
@@ -164,19 +167,19 @@ impl<A: Application> World<A> {
     pub(super) fn schedule_state_machine_job(&mut self, node: u64, job: NodeJob) {
         let slowdown = self.slowdown_of(node);
         let Some(process) = &mut self.hosts[index_of(node)].process else { return };
-        // The count is 0 for a query.
         let unapplied_count = process.queue_job(job);
+        let is_query = unapplied_count == 0;
         let stream = self.choices.stream(Draw::Execution, node);
         let mut duration = stream.between(20, 300) * MICROSECOND;
         let mut steps_max = UNLIMITED_STEPS;
         if let Some(Slowdown { fault_id, command_time, query_time_max, ends_at }) = slowdown {
             self.effects.record(fault_id, FaultKind::SlowMachine);
-            // A job takes at least one step, even if a command is longer than the time slice.
+            // A job takes at least one step, even if it is a query, or a command is longer than the time slice.
             let commands_per_slice = (BATCH_TIME_SLICE / command_time.max(1)).max(1);
             steps_max = unapplied_count.clamp(1, commands_per_slice);
-            let query_time =
-                if stream.chance(1, SLOW_QUERY_ONE_IN) { stream.below(query_time_max) } else { 0 };
-            let extra_time = if unapplied_count > 0 { steps_max * command_time } else { query_time };
+            let is_query_slow = stream.chance(1, SLOW_QUERY_ONE_IN);
+            let query_time = if is_query_slow { stream.below(query_time_max) } else { 0 };
+            let extra_time = if is_query { query_time } else { steps_max * command_time };
             // The delay ends with the fault.
             duration += extra_time.min(ends_at - self.now);
         }
@@ -211,7 +214,7 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Runs the queued job of a node, for at most `steps_max` entries or queries, and passes the result to the node.
+    /// Runs at most `steps_max` steps of a node's queued job, and passes the result to the node.
     pub(super) fn run_state_machine_job(&mut self, node: u64, steps_max: u64) {
         let Some(process) = &mut self.host(node).process else { return };
         let Some(result) = process.run_job(steps_max) else { return };

@@ -3,7 +3,8 @@
 //! An *operation* is a fault of the plan that an operator carries out. It acts at the start of its [`Window`], at its end,
 //! and in some cases at steps in between. The times of a window are in milliseconds, and `node` is the number of a host.
 //!
-//! A *founder* is an initial member. The *survivor* is the only member after a forced recovery or a restore.
+//! A *founder* is an initial member. The *survivor* is the only member after a forced recovery or a restore. *Decay* is
+//! bit rot in the records of running nodes.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -27,7 +28,7 @@ use crate::kit::runtime::choice::Draw;
 
 /// Time that a node gets for a graceful shutdown before it is killed, in nanoseconds.
 const SHUTDOWN_GRACE_PERIOD: u64 = 200 * MILLISECOND;
-/// Time after the start of a split brain from which only one cluster may acknowledge writes, in milliseconds.
+/// Longest time for which both clusters of a split brain may acknowledge writes, in milliseconds.
 const SPLIT_BRAIN_MILLIS_MAX: u64 = 10_000;
 /// Range of the delay of [`World::start_soon`], in milliseconds.
 const START_DELAY_MILLIS: Range<u64> = 10..300;
@@ -43,7 +44,8 @@ impl<A: Application> World<A> {
             Fault::Restore { node } if self.is_member(*node) => {
                 // The operator stops the node for the backup, in half of the cases gracefully.
                 let fault_id = self.scenario.faults[fault_index].id;
-                let is_graceful = self.choices.draw_below(Draw::Fault, fault_id, 2) == 1;
+                let coin_flip = self.choices.draw_below(Draw::Fault, fault_id, 2);
+                let is_graceful = coin_flip == 1;
                 if is_graceful {
                     let process_number = self.host(*node).last_process_number;
                     self.dispatch(Event::Input { node: *node, process_number, input: Input::Leave.into() });
@@ -70,6 +72,7 @@ impl<A: Application> World<A> {
                 let host = self.host(*node);
                 host.old_database_image = host.disk.database.image();
             }
+            // Some nodes now know their peers by a second DNS name.
             Fault::TwoNames => self.names.use_aliases = true,
             Fault::Relocation => {
                 for node in 1..=self.scenario.shape.nodes {
@@ -96,6 +99,7 @@ impl<A: Application> World<A> {
                 self.restart_survivor(*node, window, survivor_state);
             }
             Fault::Restore { node } => {
+                // `on_fault_step` has taken the backup, unless the operation was skipped or has failed.
                 let Some(backup) = self.backups.remove(&fault_index) else { return };
                 self.retire_all_except(*node);
                 self.kill_process(*node);
@@ -107,6 +111,7 @@ impl<A: Application> World<A> {
                 self.restart_survivor(*node, window, survivor_state);
             }
             Fault::Clone { .. } => {
+                // The clone runs on the spare host.
                 self.kill_process(self.roster.spare_host());
                 self.roster.disable(self.roster.spare_host());
             }
@@ -194,6 +199,8 @@ impl<A: Application> World<A> {
     }
 
     /// Passes the result of a forced recovery or a restore to the checkers, and starts the survivor if it has succeeded.
+    ///
+    /// `survivor_state` is the state from which the node was recovered or restored.
     fn restart_survivor(
         &mut self,
         node: u64,
@@ -256,7 +263,8 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Returns the node ID that a host uses. The checkers know a clone by the number of its host instead.
+    /// Returns the node ID that a host uses. A clone uses the ID of its original, although the checkers know it by the
+    /// number of the spare host.
     pub(super) fn configured_id(&self, host: u64) -> u64 {
         self.roster.id(self.original_host(host))
     }
@@ -281,7 +289,7 @@ impl<A: Application> World<A> {
         self.start_soon(spare_host);
     }
 
-    /// Counts an effect of the first fault of this kind. Use it for kinds of which a plan has at most one.
+    /// Records that the first fault of this kind had an effect. Use it for kinds of which a plan has at most one.
     pub(super) fn count_effect_of_kind(&mut self, kind: FaultKind) {
         if let Some(window) = self.scenario.faults.iter().find(|window| window.fault.kind() == kind) {
             self.effects.record(window.id, kind);
