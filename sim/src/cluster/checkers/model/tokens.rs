@@ -120,8 +120,7 @@ impl Enrollment {
                 self.tokens.entry(key).or_insert(token);
             }
             Change::Admit(node_id, joining_node) => {
-                let highest_admitted_id = self.last;
-                let is_new_id = highest_admitted_id.is_none_or(|highest_id| node_id > highest_id);
+                let is_new_id = self.last.is_none_or(|highest_admitted_id| node_id > highest_admitted_id);
                 let is_new_key =
                     self.admissions.values().all(|admission| admission.newcomer.key != joining_node.key);
                 if is_new_id
@@ -161,8 +160,7 @@ impl Enrollment {
             }
             Change::Amend(node_id, joining_node) => {
                 if let Some(admission) = self.admissions.get_mut(&node_id) {
-                    let remaining_lifetime = admission.expires - now;
-                    let is_extension_due = remaining_lifetime < ADMISSION_LIFETIME / 2;
+                    let is_extension_due = admission.expires - now < ADMISSION_LIFETIME / 2;
                     if admission.newcomer != joining_node || is_extension_due {
                         admission.newcomer = joining_node;
                         admission.expires = now + ADMISSION_LIFETIME;
