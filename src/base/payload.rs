@@ -61,8 +61,8 @@ thread_local! {
     static ACTIVE_DISGUISE: RefCell<Option<Arc<dyn Disguise>>> = const { RefCell::new(None) };
 }
 
-/// Runs `work`, with `disguise` replacing every payload that it serializes on this thread.
-pub fn disguised<T>(disguise: Arc<dyn Disguise>, work: impl FnOnce() -> T) -> T {
+/// Runs `work`, with `redactor` replacing every payload that it serializes on this thread.
+pub fn disguised<T>(redactor: Arc<dyn Disguise>, work: impl FnOnce() -> T) -> T {
     struct RestoreOnDrop {
         previous: Option<Arc<dyn Disguise>>,
     }
@@ -71,7 +71,7 @@ pub fn disguised<T>(disguise: Arc<dyn Disguise>, work: impl FnOnce() -> T) -> T 
             ACTIVE_DISGUISE.set(self.previous.take());
         }
     }
-    let _restore = RestoreOnDrop { previous: ACTIVE_DISGUISE.replace(Some(disguise)) };
+    let _restore = RestoreOnDrop { previous: ACTIVE_DISGUISE.replace(Some(redactor)) };
     work()
 }
 
@@ -81,51 +81,51 @@ fn serialize_redacted<S: Serializer>(
     serializer: S,
     redact: impl FnOnce(&dyn Disguise, &[u8]) -> Cover,
 ) -> Result<S::Ok, S::Error> {
-    ACTIVE_DISGUISE.with_borrow(|active_disguise| match active_disguise {
+    ACTIVE_DISGUISE.with_borrow(|active_redactor| match active_redactor {
         None => serializer.serialize_bytes(bytes),
-        Some(disguise) => serializer.serialize_bytes(redact(disguise.as_ref(), bytes).as_ref()),
+        Some(redactor) => serializer.serialize_bytes(redact(redactor.as_ref(), bytes).as_ref()),
     })
 }
 
 /// Serializes a command, a query, or the result of either.
 pub(crate) fn plain<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
-    serialize_redacted(bytes.as_ref(), serializer, |disguise, bytes| disguise.plain(bytes))
+    serialize_redacted(bytes.as_ref(), serializer, |redactor, bytes| redactor.plain(bytes))
 }
 
 /// Serializes the content of a log entry.
 pub(crate) fn entry<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
-    serialize_redacted(bytes.as_ref(), serializer, |disguise, bytes| disguise.entry(bytes))
+    serialize_redacted(bytes.as_ref(), serializer, |redactor, bytes| redactor.entry(bytes))
 }
 
 /// Serializes packed records.
 pub(crate) fn records<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
-    serialize_redacted(bytes.as_ref(), serializer, |disguise, bytes| disguise.records(bytes))
+    serialize_redacted(bytes.as_ref(), serializer, |redactor, bytes| redactor.records(bytes))
 }
 
 /// Serializes a snapshot.
 pub(crate) fn snapshot<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
-    serialize_redacted(bytes.as_ref(), serializer, |disguise, bytes| disguise.snapshot(bytes))
+    serialize_redacted(bytes.as_ref(), serializer, |redactor, bytes| redactor.snapshot(bytes))
 }
 
 /// Serializes a part of a snapshot.
 pub(crate) fn part<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
-    serialize_redacted(bytes.as_ref(), serializer, |disguise, bytes| disguise.part(bytes))
+    serialize_redacted(bytes.as_ref(), serializer, |redactor, bytes| redactor.part(bytes))
 }
 
 /// Serializes the checksum of a snapshot.
 pub(crate) fn checksum<S: Serializer>(checksum: &u64, serializer: S) -> Result<S::Ok, S::Error> {
-    let redacted_checksum = ACTIVE_DISGUISE.with_borrow(|active_disguise| match active_disguise {
+    let redacted_checksum = ACTIVE_DISGUISE.with_borrow(|active_redactor| match active_redactor {
         None => *checksum,
-        Some(disguise) => disguise.checksum(*checksum),
+        Some(redactor) => redactor.checksum(*checksum),
     });
     redacted_checksum.serialize(serializer)
 }
 
 /// Returns a message of a state machine, or its replacement while a disguise is active.
 pub(crate) fn redacted_text(text: &str) -> &str {
-    ACTIVE_DISGUISE.with_borrow(|active_disguise| match active_disguise {
+    ACTIVE_DISGUISE.with_borrow(|active_redactor| match active_redactor {
         None => text,
-        Some(disguise) => disguise.text(),
+        Some(redactor) => redactor.text(),
     })
 }
 

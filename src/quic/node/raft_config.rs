@@ -138,40 +138,40 @@ impl Default for RaftConfig {
 impl RaftConfig {
     /// Returns the settings, and the temporary data directory if the node needs one. This blocks for DNS lookups.
     ///
-    /// The node listens on `explicit_bind` if that is given, and otherwise on its entry in `addresses`.
+    /// The node listens on `explicit_bind_address` if that is given, and otherwise on its entry in `addresses`.
     pub(crate) fn into_settings(
         self,
-        explicit_bind: Option<SocketAddr>,
-        budget: Option<MemoryBudget>,
+        explicit_bind_address: Option<SocketAddr>,
+        memory_budget: Option<MemoryBudget>,
     ) -> Result<(NodeSettings, Option<tempfile::TempDir>), RaftNodeError> {
         let (mut node_config, credentials) = self.to_node_config()?;
         let (data_dir, temp_dir) = self.data_directory()?;
         for warning in self.warnings(&credentials) {
             tracing::warn!("{warning}");
         }
-        let bind = match explicit_bind {
-            Some(bind) => bind,
+        let bind_address = match explicit_bind_address {
+            Some(bind_address) => bind_address,
             None => resolve(&node_config.address)?,
         };
-        // The configured address is unusable in two cases, in which the node advertises one that it derives from `bind`.
+        // The configured address is unusable in two cases, in which the node advertises one that it derives from `bind_address`.
         let port_to_advertise = if self.addresses.contains_key(&self.node_id) {
             // The node's entry is a wildcard, which peers cannot dial.
             parse_wildcard(&node_config.address).map(|wildcard| wildcard.port())
         } else {
             // The node has the default loopback address, but may listen elsewhere.
-            explicit_bind.map(|address| address.port())
+            explicit_bind_address.map(|address| address.port())
         };
         if let Some(port) = port_to_advertise
             && port != EPHEMERAL_PORT
         {
-            set_advertised_address(&mut node_config, SocketAddr::new(bind.ip(), port))?;
+            set_advertised_address(&mut node_config, SocketAddr::new(bind_address.ip(), port))?;
         }
         let mut builder = NodeBuilder {
             recorder: self.recorder,
-            ..NodeBuilder::new(node_config, bind, data_dir, credentials)
+            ..NodeBuilder::new(node_config, bind_address, data_dir, credentials)
         };
-        if let Some(budget) = budget {
-            builder = builder.with_memory(budget);
+        if let Some(memory_budget) = memory_budget {
+            builder = builder.with_memory(memory_budget);
         }
         Ok((builder.into(), temp_dir))
     }
@@ -268,12 +268,12 @@ fn parse_wildcard(name: &PeerName) -> Option<SocketAddr> {
 }
 
 /// Makes a node advertise the address on which it listens, or a derived one if that is a wildcard.
-fn set_advertised_address(node_config: &mut Config, listen_address: SocketAddr) -> Result<(), RaftNodeError> {
-    let advertised_address = if listen_address.ip().is_unspecified() {
+fn set_advertised_address(node_config: &mut Config, bind_address: SocketAddr) -> Result<(), RaftNodeError> {
+    let advertised_address = if bind_address.ip().is_unspecified() {
         let no_known_members = &[];
-        own_address::derive(listen_address, &node_config.peers, no_known_members)
+        own_address::derive(bind_address, &node_config.peers, no_known_members)
     } else {
-        Ok(listen_address)
+        Ok(bind_address)
     };
     match advertised_address {
         Ok(address) => {

@@ -41,7 +41,7 @@ pub fn back_up(
 /// Those of [`back_up`], and [`BackupError::Database`] if the database does not have the node's state.
 pub fn back_up_with(
     storage: &mut (impl Storage + ?Sized),
-    machine: Option<&mut dyn StateMachine>,
+    state_machine: Option<&mut dyn StateMachine>,
     owner: &Owner,
     on_gap: OnGap,
     out: &mut impl Write,
@@ -53,7 +53,7 @@ pub fn back_up_with(
         return Err(StartError::NoMember.into());
     }
     durable.check(owner.node)?;
-    let database_handle = database::open(&durable, machine)?;
+    let database_handle = database::open(&durable, state_machine)?;
     // The metadata only supplies names for the report, so the backup proceeds without it.
     let metadata = durable.metadata().unwrap_or_default();
     let Durable { standing, snapshot, entries, hard_state, logs, .. } = durable;

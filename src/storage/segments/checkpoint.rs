@@ -164,8 +164,8 @@ impl Checkpointer {
 
     /// Starts a job if the previous job has ended, and enough segments were filled since it began.
     pub(super) fn start_if_due(&mut self, owner_hash: u64, full_segments: &[SegmentInfo]) {
-        if let Some(job_result) = &self.job_result {
-            match job_result.try_recv() {
+        if let Some(running_job) = &self.job_result {
+            match running_job.try_recv() {
                 Err(TryRecvError::Empty) => return,
                 Ok(Some(checkpoint_bytes)) => self.checkpoint_bytes = checkpoint_bytes,
                 // The job has saved no checkpoint, or could not be started.
@@ -202,9 +202,9 @@ impl Checkpointer {
 /// Waits for the running job, which holds the lock of the directory, so that the store can be opened again at once.
 impl Drop for Checkpointer {
     fn drop(&mut self) {
-        if let Some(job_result) = self.job_result.take() {
+        if let Some(running_job) = self.job_result.take() {
             self.folder.wait_for_jobs();
-            let _ = job_result.recv();
+            let _ = running_job.recv();
         }
     }
 }

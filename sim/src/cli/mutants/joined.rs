@@ -87,16 +87,18 @@ fn selecting_block(source: &str, body: &MutatedBody<'_>) -> Result<String, Strin
 fn enclosing_function_body(tokens: TokenStream, replaced_range: &Range<usize>) -> Option<Range<usize>> {
     // Both flags describe the current item, which ends with a semicolon or a block.
     let mut is_function = false;
-    let mut needs_single_body = false;
+    let mut cannot_duplicate_body = false;
     for token in tokens {
         match token {
             TokenTree::Ident(identifier) if identifier == "fn" => is_function = true,
-            TokenTree::Ident(identifier) if identifier == "const" => needs_single_body = true,
+            TokenTree::Ident(identifier) if identifier == "const" => cannot_duplicate_body = true,
             // The parameters are a nested group of tokens, so an `impl` after `fn` belongs to the return type.
-            TokenTree::Ident(identifier) if identifier == "impl" && is_function => needs_single_body = true,
+            TokenTree::Ident(identifier) if identifier == "impl" && is_function => {
+                cannot_duplicate_body = true
+            }
             TokenTree::Punct(punct) if punct.as_char() == ';' => {
                 is_function = false;
-                needs_single_body = false;
+                cannot_duplicate_body = false;
             }
             TokenTree::Group(group) if group.delimiter() == Delimiter::Brace => {
                 let body = group.span().byte_range();
@@ -106,10 +108,10 @@ fn enclosing_function_body(tokens: TokenStream, replaced_range: &Range<usize>) -
                         // This is a module or an `impl` block.
                         return enclosing_function_body(group.stream(), replaced_range);
                     }
-                    return if needs_single_body { None } else { Some(body) };
+                    return if cannot_duplicate_body { None } else { Some(body) };
                 }
                 is_function = false;
-                needs_single_body = false;
+                cannot_duplicate_body = false;
             }
             TokenTree::Group(_) | TokenTree::Ident(_) | TokenTree::Punct(_) | TokenTree::Literal(_) => {}
         }

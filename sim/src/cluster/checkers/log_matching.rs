@@ -65,8 +65,9 @@ impl LogMatching {
         let log = self.logs.entry(node).or_default();
         if let Some(snapshot) = snapshot {
             // A snapshot gets the hash of the log prefix that it replaces, if any node has written that prefix.
-            let known_hash = self.first_writes.get(&snapshot.at).map(|first_write| first_write.hash);
-            log.reset_to(snapshot, known_hash);
+            let replaced_prefix_hash =
+                self.first_writes.get(&snapshot.at).map(|first_write| first_write.hash);
+            log.reset_to(snapshot, replaced_prefix_hash);
         }
         for entry in entries {
             if let Content::Change(change) = &entry.content {
@@ -117,10 +118,10 @@ impl LogMatching {
 
 impl HashedLog {
     /// Replaces the log by a snapshot. Without the hash of the prefix that it replaces, the snapshot itself is hashed.
-    fn reset_to(&mut self, snapshot: &Snapshot, known_hash: Option<u64>) {
+    fn reset_to(&mut self, snapshot: &Snapshot, replaced_prefix_hash: Option<u64>) {
         self.snapshot_index = snapshot.at.index.value();
         let term = snapshot.at.term;
-        let hash = known_hash.unwrap_or_else(|| xxh3_64_with_seed(&snapshot.state, term.value()));
+        let hash = replaced_prefix_hash.unwrap_or_else(|| xxh3_64_with_seed(&snapshot.state, term.value()));
         self.prefixes = vec![Prefix { term, hash }];
     }
 

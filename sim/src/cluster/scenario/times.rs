@@ -40,10 +40,10 @@ impl Shape {
         }
     }
 
-    /// Extends the fault phase until `start_ms`, unless it ends later anyway. The later phases move only if the fault
+    /// Extends the fault phase until `end_ms`, unless it ends later anyway. The later phases move only if the fault
     /// phase then outlasts the quorum phase.
-    pub(crate) fn delay_recovery_until(&mut self, start_ms: u64) {
-        self.faults_until = self.faults_until.max(start_ms);
+    pub(crate) fn delay_recovery_until(&mut self, end_ms: u64) {
+        self.faults_until = self.faults_until.max(end_ms);
         if self.faults_until > self.quorum_until {
             self.extend_quorum_phase(self.faults_until - self.quorum_until);
         }

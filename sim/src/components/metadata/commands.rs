@@ -22,17 +22,17 @@ const TOPIC_NAME_BYTES_MAX: u64 = 249;
 /// Draws any command. `last_index` is the index of the last command that was applied.
 pub(super) fn random_command(rng: &mut Stream, metadata: &Metadata, last_index: LogIndex) -> Command {
     let node = random_node(rng);
-    let epoch = random_node_epoch(rng, metadata, node);
+    let node_epoch = random_node_epoch(rng, metadata, node);
     // The version of the node's record that the command is based on, which is the index of its last change.
     let seen_version = metadata.node(node).map_or(last_index, |node_record| node_record.changed);
     match rng.below(20) {
         0..=2 => Command::RegisterNode(random_registration(rng, metadata, node)),
-        3..=5 => Command::UnfenceNode { node, epoch, seen: seen_version, applied: last_index },
-        6 => Command::FenceNode { node, epoch, seen: seen_version, reason: FenceReason::Dead },
-        7 => Command::BeginShutdown { node, epoch, seen: seen_version },
+        3..=5 => Command::UnfenceNode { node, epoch: node_epoch, seen: seen_version, applied: last_index },
+        6 => Command::FenceNode { node, epoch: node_epoch, seen: seen_version, reason: FenceReason::Dead },
+        7 => Command::BeginShutdown { node, epoch: node_epoch, seen: seen_version },
         8 => Command::SetDraining { node, seen: seen_version, is_draining: rng.chance(1, 2) },
         9 => Command::SetShare { node, seen: seen_version, weight: random_below(rng, 3), rack: None },
-        10 => Command::DeregisterNode { node, epoch },
+        10 => Command::DeregisterNode { node, epoch: node_epoch },
         11 => Command::CreateTopic { spec: random_topic_spec(rng), assignments: random_assignments(rng) },
         12..=17 => random_topic_command(rng, metadata),
         _ => random_plan_command(rng, metadata),
@@ -44,9 +44,11 @@ fn random_registration(rng: &mut Stream, metadata: &Metadata, node: NodeId) -> R
     // A token identifies a disk, and a boot ID a process. Both begin at 1.
     let registered_token = node_record.map_or(1, |node_record| node_record.token.value());
     let registered_boot = node_record.map_or(1, |node_record| node_record.boot.value());
-    let epoch = node_record.map(|node_record| node_record.epoch);
-    let known_epoch = if epoch.is_some() && !rng.chance(1, 8) { epoch } else { None };
-    let cleanly_ended_epoch = if epoch.is_some() && rng.chance(1, 4) { epoch } else { None };
+    let registered_epoch = node_record.map(|node_record| node_record.epoch);
+    let expected_epoch =
+        if registered_epoch.is_some() && !rng.chance(1, 8) { registered_epoch } else { None };
+    let cleanly_ended_epoch =
+        if registered_epoch.is_some() && rng.chance(1, 4) { registered_epoch } else { None };
     let is_durable = !rng.chance(1, 4);
     let weight = random_below(rng, 3);
     let rack = rng.chance(1, 2).then(|| random_rack(rng));
@@ -56,7 +58,7 @@ fn random_registration(rng: &mut Stream, metadata: &Metadata, node: NodeId) -> R
     let boot = if is_same_process { registered_boot } else { registered_boot.saturating_add(1) };
     let address = "node:1".parse().expect("a sound name");
     Registration {
-        known: known_epoch,
+        known: expected_epoch,
         ended: cleanly_ended_epoch,
         is_durable,
         weight,
@@ -93,13 +95,21 @@ fn random_topic_command(rng: &mut Stream, metadata: &Metadata) -> Command {
 
 fn random_partition_command(rng: &mut Stream, metadata: &Metadata, partition: PartitionId) -> Command {
     let partition_record = metadata.partition(partition).expect("the partition was drawn from its topic");
-    let epoch = partition_record.epoch;
+    let partition_epoch = partition_record.epoch;
     match rng.below(8) {
-        0 => Command::ElectLeader { partition, epoch, election: Election::Preferred },
-        1 => Command::ElectLeader { partition, epoch, election: Election::Designated(random_node(rng)) },
-        2 => Command::ElectLeader { partition, epoch, election: Election::Unclean(random_node(rng)) },
-        3 => Command::StartReassignment { partition, epoch, target: random_nodes(rng) },
-        4 => Command::CancelReassignment { partition, epoch },
+        0 => Command::ElectLeader { partition, epoch: partition_epoch, election: Election::Preferred },
+        1 => Command::ElectLeader {
+            partition,
+            epoch: partition_epoch,
+            election: Election::Designated(random_node(rng)),
+        },
+        2 => Command::ElectLeader {
+            partition,
+            epoch: partition_epoch,
+            election: Election::Unclean(random_node(rng)),
+        },
+        3 => Command::StartReassignment { partition, epoch: partition_epoch, target: random_nodes(rng) },
+        4 => Command::CancelReassignment { partition, epoch: partition_epoch },
         5 => {
             let alterations = (0..rng.below(3))
                 .map(|_| random_alteration(rng, metadata, partition, partition_record))

@@ -35,8 +35,8 @@ impl World {
             }
             4..=37 => self.deliver_with_faults(),
             38..=55 => {
-                let should_fail = self.draw_below(200) == 0;
-                self.complete_next_work(node, should_fail);
+                let is_disk_failing = self.draw_below(200) == 0;
+                self.complete_next_work(node, is_disk_failing);
             }
             56..=61 => self.send_request(node),
             62 => self.flap_link(node),
@@ -57,10 +57,10 @@ impl World {
         }
         let is_reordered = self.draw_below(4) == 0;
         let position = if is_reordered { self.draw_below(self.packets_in_flight.len()) } else { 0 };
-        let roll = self.draw_below(24);
-        let is_duplicated = roll == 0;
-        let is_lost = roll == 1;
-        let may_be_corrupted = roll < 5;
+        let fault_draw = self.draw_below(24);
+        let is_duplicated = fault_draw == 0;
+        let is_lost = fault_draw == 1;
+        let may_be_corrupted = fault_draw < 5;
         let packet = if is_duplicated {
             self.packets_in_flight.get(position).cloned()
         } else {

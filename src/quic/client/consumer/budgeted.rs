@@ -38,8 +38,8 @@ impl Consumer {
         self.memory_share = share.clone();
         self.check_open().await?;
         self.pending_skip = None;
-        let has_route = self.target.route().is_ok();
-        let has_backlog = has_route && self.has_backlog().await?;
+        let is_leader_known = self.target.route().is_ok();
+        let has_backlog = is_leader_known && self.has_backlog().await?;
         // An idle consumer reserves nothing until its records arrive.
         let mut needed_bytes =
             if has_backlog { self.last_read_bytes.unwrap_or_else(|| share.expected_read_bytes()) } else { 0 };

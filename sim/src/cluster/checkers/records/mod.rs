@@ -345,12 +345,12 @@ impl Records {
     /// Records that a process of `node` started with this durable state.
     pub fn on_start(&mut self, node: u64, durable: &Durable) {
         self.logs.insert(node, durable.logs.clone().without_tombstones());
-        self.checked_ends.retain(|(owner, _), _| *owner != node);
-        self.checked_states.retain(|(owner, _), _| *owner != node);
-        self.leader_epochs.retain(|(owner, _), _| *owner != node);
-        self.reassignment_targets.retain(|(owner, _), _| *owner != node);
-        self.dropped_batches.retain(|(owner, _), _| *owner != node);
-        self.queued_responses.retain(|(owner, _)| *owner != node);
+        self.checked_ends.retain(|(key_node, _), _| *key_node != node);
+        self.checked_states.retain(|(key_node, _), _| *key_node != node);
+        self.leader_epochs.retain(|(key_node, _), _| *key_node != node);
+        self.reassignment_targets.retain(|(key_node, _), _| *key_node != node);
+        self.dropped_batches.retain(|(key_node, _), _| *key_node != node);
+        self.queued_responses.retain(|(key_node, _)| *key_node != node);
         self.retention_history.on_start(node);
         self.wall_clocks.remove(&node);
     }
@@ -439,9 +439,9 @@ impl Records {
                 }
                 What::Append(_) | What::Committed(_) => {}
             }
-            let end = self.log_end(node, change.partition);
+            let log_end = self.log_end(node, change.partition);
             let written_end = self.written_ends.entry((change.partition, node)).or_default();
-            *written_end = end.max(*written_end);
+            *written_end = log_end.max(*written_end);
         }
         if let Some(now) = self.now_for_age_checks {
             self.last_write_at.insert(node, now);
@@ -491,26 +491,26 @@ impl Records {
         }
         let is_leader = self.leader_epochs.get(&(node, id)) == Some(&batch.epoch);
         // Since its latest reading, a wall clock can have advanced by at most the duration of the run, which is `now`.
-        let is_far_behind_batch = |wall_time: &WallSeconds| {
+        let cannot_reach_batch_time = |wall_time: &WallSeconds| {
             wall_time.plus(now + Duration::from_secs(CLOCK_TRUST_SECONDS)) < batch.time
         };
         if is_leader
             && batch.time != WallSeconds::UNKNOWN
-            && self.wall_clocks.get(&node).is_some_and(is_far_behind_batch)
+            && self.wall_clocks.get(&node).is_some_and(cannot_reach_batch_time)
         {
             return violation(format!("node {node} gives a batch of {id} a time far beyond its clock"));
         }
-        let sent_at = match batch.stamp {
+        let arrived_at = match batch.stamp {
             Some(stamp) => self.sent_at.get(&(id, stamp.producer, stamp.sequence)),
             None => self.unstamped_sent_at.get(&(id, batch.records.clone())),
         };
         let has_write_just_completed = self.last_write_completed_at == Some(now);
         let appended_at = if is_from_wrong_clock {
             None
-        } else if has_write_just_completed && let Some(sent_at) = sent_at {
+        } else if has_write_just_completed && let Some(arrived_at) = arrived_at {
             // A batch that had to wait for the previous write is as old as its request, but no older than that write.
             let previous_write_at = self.last_write_at.get(&node).copied().unwrap_or_default();
-            Some(previous_write_at.max(*sent_at))
+            Some(previous_write_at.max(*arrived_at))
         } else {
             Some(now)
         };
@@ -603,7 +603,7 @@ impl Records {
                 self.check_committed_records(node, *id, *state)?;
             }
         }
-        let node_responses = self.queued_responses.extract_if(.., |(owner, _)| *owner == node);
+        let node_responses = self.queued_responses.extract_if(.., |(key_node, _)| *key_node == node);
         self.unconfirmed_responses.extend(node_responses.map(|(_, response)| response));
         Ok(())
     }
@@ -666,13 +666,13 @@ impl Records {
         if dropped_by_retention.is_empty() {
             return Ok(());
         }
-        let sent_at = |batch: &&Entry<()>| {
+        let arrived_at = |batch: &&Entry<()>| {
             let stamp = batch.stamp?;
             self.sent_at.get(&(id, stamp.producer, stamp.sequence))
         };
         if let Some(now) = self.now_for_age_checks
-            && let Some(last_sent_at) = dropped_by_retention.iter().filter_map(sent_at).max()
-            && now < *last_sent_at + self.retry_window
+            && let Some(last_arrived_at) = dropped_by_retention.iter().filter_map(arrived_at).max()
+            && now < *last_arrived_at + self.retry_window
         {
             return violation(format!(
                 "node {node} has dropped a batch of {id} that its producer may still repeat"
@@ -712,7 +712,7 @@ impl Records {
         let Some(log) = self.logs.get(&node).and_then(|logs| logs.get(id)) else { return Ok(()) };
         // The later of the epochs in which the node leads now or led at its last check; `None` for a follower. A former leader
         // may have committed records before it learned that it was replaced.
-        let leader_epoch = state.leads.into_iter().chain(previous_epoch).max();
+        let latest_led_epoch = state.leads.into_iter().chain(previous_epoch).max();
         // Records that are not on the disk yet are checked later, since they may have been truncated in the meantime.
         let checkable_end = state.high_watermark.min(state.durable).min(log.end());
         let checked_end = self.checked_ends.get(&(node, id)).copied().unwrap_or_default();
@@ -720,7 +720,8 @@ impl Records {
             return Ok(());
         }
         // The log of a follower may restart beyond the records that its disk still holds.
-        let unchecked_from = if leader_epoch.is_some() { checked_end } else { checked_end.max(state.start) };
+        let unchecked_from =
+            if latest_led_epoch.is_some() { checked_end } else { checked_end.max(state.start) };
         let committed = self.committed.entry(id).or_default();
         let batches = dropped.iter().chain(log.batches());
         for batch in batches.filter(|batch| batch.end() > unchecked_from && batch.end() <= checkable_end) {
@@ -742,7 +743,8 @@ impl Records {
             let mut sent_watermarks = self.sent_watermarks.range(all_node_keys(id)).map(|(_, sent)| sent);
             let covering_watermark = sent_watermarks
                 .find(|sent| batch.epoch <= sent.leader_epoch && batch.end() <= sent.high_watermark);
-            let Some(commit_epoch) = leader_epoch.or(covering_watermark.map(|sent| sent.leader_epoch)) else {
+            let Some(commit_epoch) = latest_led_epoch.or(covering_watermark.map(|sent| sent.leader_epoch))
+            else {
                 return violation(format!(
                     "node {node}, which follows in {id}, holds {} to be committed, and no leader does",
                     batch.first
