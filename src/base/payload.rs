@@ -1,4 +1,4 @@
-//! Marks the fields that contain user data, so that a flight recording can redact them.
+//! Marks the fields that contain user data (*payloads*), so that a flight recording can redact them.
 //!
 //! # The problem
 //!
@@ -10,8 +10,9 @@
 //!
 //! Each field with user data is marked at its declaration with serde's `serialize_with`. The attribute names
 //! the function of this module that matches the field's format, such as `entry` or `records`. During a call of [`disguised`],
-//! that function passes the field through a redactor, the [`Disguise`]. Otherwise, the field is serialized exactly as if it
-//! were not marked. The redactors are in [`crate::flight`], because they depend on the types that use this module.
+//! that function passes the field through a redactor (a [`Disguise`]), and serializes its replacement (a [`Cover`]). Otherwise,
+//! the field is serialized exactly as if it were not marked. The redactors are in [`crate::flight`], because they depend on the
+//! types that use this module.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -51,13 +52,14 @@ pub trait Disguise: Send + Sync {
     fn part(&self, bytes: &[u8]) -> Cover;
     /// Replaces the checksum of a snapshot that is transferred in parts.
     fn checksum(&self, checksum: u64) -> u64;
-    /// Returns the placeholder for a message of a state machine, such as an error, which may quote user data.
+    /// Returns the placeholder for a state machine's text, such as an error message, which may quote user data.
     fn text(&self) -> &'static str {
         "its words are left out"
     }
 }
 
 thread_local! {
+    /// The redactor of the innermost call of [`disguised`] on this thread.
     static ACTIVE_DISGUISE: RefCell<Option<Arc<dyn Disguise>>> = const { RefCell::new(None) };
 }
 
@@ -75,7 +77,7 @@ pub fn disguised<T>(redactor: Arc<dyn Disguise>, work: impl FnOnce() -> T) -> T 
     work()
 }
 
-/// Serializes `bytes`, or the result of `redact` while a disguise is active.
+/// Serializes `bytes`, or their replacement while a redactor is active. `redact` calls the redactor's method for their format.
 fn serialize_redacted<S: Serializer>(
     bytes: &[u8],
     serializer: S,
@@ -107,7 +109,7 @@ pub(crate) fn snapshot<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -
     serialize_redacted(bytes.as_ref(), serializer, |redactor, bytes| redactor.snapshot(bytes))
 }
 
-/// Serializes a part of a snapshot.
+/// Serializes a part (chunk) of a snapshot in transfer.
 pub(crate) fn part<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
     serialize_redacted(bytes.as_ref(), serializer, |redactor, bytes| redactor.part(bytes))
 }
@@ -121,7 +123,7 @@ pub(crate) fn checksum<S: Serializer>(checksum: &u64, serializer: S) -> Result<S
     redacted_checksum.serialize(serializer)
 }
 
-/// Returns a message of a state machine, or its replacement while a disguise is active.
+/// Returns a state machine's text, such as an error message, or its replacement while a redactor is active.
 pub(crate) fn redacted_text(text: &str) -> &str {
     ACTIVE_DISGUISE.with_borrow(|active_redactor| match active_redactor {
         None => text,
@@ -129,12 +131,12 @@ pub(crate) fn redacted_text(text: &str) -> &str {
     })
 }
 
-/// Serializes a message of a state machine.
+/// Serializes a state machine's text.
 pub(crate) fn text<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(redacted_text(text))
 }
 
-/// Serializes a result whose error is a message of a state machine.
+/// Serializes a result whose error is a state machine's text.
 pub(crate) fn result<S: Serializer>(result: &Result<(), String>, serializer: S) -> Result<S::Ok, S::Error> {
     result.as_ref().map_err(|text| redacted_text(text)).serialize(serializer)
 }

@@ -3,6 +3,9 @@
 //!
 //! Production uses a real directory. The simulator has its own implementation, in which unsynced data can be lost, torn
 //! or kept, independently for each file and each directory entry.
+//!
+//! A [`Folder`] is such a directory, and [`Bytes`] is an open file in it (unrelated to `bytes::Bytes`). The *place* of a
+//! directory is its path, as error messages show it.
 
 use core::time::Duration;
 use std::fs;
@@ -126,7 +129,7 @@ const DESCRIPTOR_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Clone, Debug)]
 pub struct SystemFolder {
     path: PathBuf,
-    /// Released with the last clone. `None` after [`SystemFolder::of_others`], and for a read-only directory without a lock file.
+    /// The lock, which the last clone releases. `None` if others own the directory, or if it is read-only and has no lock file.
     _lock: Option<Arc<LockGuard>>,
     is_writable: bool,
     /// Whether the file system can write and sync in one call (`RWF_DSYNC`).
@@ -138,12 +141,14 @@ pub struct SystemFolder {
 /// Holds an advisory lock on a file, and releases it on drop.
 #[derive(Debug)]
 #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
-struct LockGuard(fs::File);
+struct LockGuard {
+    file: fs::File,
+}
 
 /// Closing the file is not enough: a child process that another thread is starting shares the lock until its `exec`.
 impl Drop for LockGuard {
     fn drop(&mut self) {
-        let _ = self.0.unlock();
+        let _ = self.file.unlock();
     }
 }
 
@@ -172,14 +177,14 @@ impl SystemFolder {
         let _ = lock_file.set_len(0).and_then(|()| (&lock_file).write_all(process_id.as_bytes()));
         Ok(SystemFolder {
             path: path.to_owned(),
-            _lock: Some(Arc::new(LockGuard(lock_file))),
+            _lock: Some(Arc::new(LockGuard { file: lock_file })),
             is_writable: true,
             supports_dsync: dsync::is_supported(path),
             waits_for_descriptors: Arc::default(),
         })
     }
 
-    /// Opens the directory read-only and with a shared lock, for [`SystemFolder::look`].
+    /// Opens the directory read-only, and with a shared lock.
     #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
     pub(super) fn open_read_only(path: &Path) -> Result<SystemFolder, StorageError> {
         // This only checks that the directory exists and is readable.
@@ -187,7 +192,7 @@ impl SystemFolder {
         let lock = match fs::File::open(path.join(LOCK_FILE_NAME)) {
             Ok(lock_file) => {
                 check_lock_result(path, lock_file.try_lock_shared())?;
-                Some(Arc::new(LockGuard(lock_file)))
+                Some(Arc::new(LockGuard { file: lock_file }))
             }
             // The directory is a copy without the lock file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -244,7 +249,9 @@ impl SystemFolder {
         Ok(rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?)
     }
 
-    /// Creates and locks one file instead of the directory. Returns `None` if another handle has locked it.
+    /// Creates and locks one file instead of the whole directory, and returns a folder that holds this lock.
+    ///
+    /// Returns `None` if another handle has locked the file.
     #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
     pub(super) fn try_lock_file(self, name: &str) -> io::Result<Option<SystemFolder>> {
         let path = self.path.join(name);
@@ -257,7 +264,7 @@ impl SystemFolder {
         if is_locked_elsewhere || !is_same_file {
             return Ok(None);
         }
-        Ok(Some(SystemFolder { _lock: Some(Arc::new(LockGuard(file))), ..self }))
+        Ok(Some(SystemFolder { _lock: Some(Arc::new(LockGuard { file })), ..self }))
     }
 
     /// Marks the directory as used by a running node: from now on, opening a file waits for a free file descriptor.
@@ -270,7 +277,7 @@ impl SystemFolder {
         // This probes the limit: the descriptors are open at the same time, and are then closed again.
         let spare_descriptors: io::Result<Vec<fs::File>> =
             (0..SPARE_DESCRIPTORS).map(|_| fs::File::open(&self.path)).collect();
-        spare_descriptors.map_err(|error| open_error(&self.path, &error))?;
+        drop(spare_descriptors.map_err(|error| open_error(&self.path, &error))?);
         self.waits_for_descriptors.store(true, Ordering::Relaxed);
         Ok(())
     }
@@ -307,6 +314,7 @@ fn open_error(path: &Path, error: &io::Error) -> StorageError {
     StorageError::Open { place: redact_path(path).display().to_string(), reason: error.to_string() }
 }
 
+/// Converts a failure to lock the directory at `path` into an error, which names the process that holds the lock.
 #[expect(clippy::disallowed_methods, reason = "this is the folder of the system")]
 fn check_lock_result(path: &Path, lock_result: Result<(), fs::TryLockError>) -> Result<(), StorageError> {
     match lock_result {
@@ -342,8 +350,8 @@ fn sync_if_on_device(path: &Path, device: u64) -> io::Result<DirectorySync> {
     Ok(DirectorySync::Synced)
 }
 
-/// Returns whether a failed sync of a parent directory can be ignored, because it is unsupported or not permitted. In
-/// either case, this process did not create that directory.
+/// Returns whether the sync of an ancestor directory has failed because it is unsupported or not permitted. This process then
+/// cannot have created that ancestor, so the failure is harmless.
 fn is_sync_unavailable(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
     matches!(error.kind(), InvalidInput | PermissionDenied | ReadOnlyFilesystem | Unsupported)
@@ -385,6 +393,7 @@ impl Folder for SystemFolder {
     fn sync_name(&self) -> io::Result<()> {
         let path = self.path.canonicalize()?;
         let device = path.metadata()?.dev();
+        // `ancestors` begins with the path itself.
         for ancestor in path.ancestors().skip(1) {
             match sync_if_on_device(ancestor, device) {
                 Ok(DirectorySync::Synced) => {}
@@ -414,7 +423,9 @@ impl Folder for SystemFolder {
 
     fn free_bytes(&self) -> Option<u64> {
         let stats = rustix::fs::statvfs(&self.path).ok()?;
-        Some(stats.f_bavail.saturating_mul(stats.f_frsize))
+        let available_blocks = stats.f_bavail;
+        let block_bytes = stats.f_frsize;
+        Some(available_blocks.saturating_mul(block_bytes))
     }
 
     fn place(&self) -> String {

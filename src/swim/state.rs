@@ -3,7 +3,8 @@
 //! These types are serialized when a flight recording saves the state of a node.
 //!
 //! A *period* is SWIM's protocol period, in which a member sends one probe. An [`Epoch`] extends SWIM's incarnation
-//! number. A *boot number* differs on every start of a member, and so identifies one of its processes.
+//! number. A *boot number* differs on every start of a member, and so identifies one of its processes. A *claim* is a gossiped
+//! statement about a member, and an *accusation* is the claim that it is suspect or dead. The *table* lists all known members.
 
 use core::num::NonZeroU32;
 use core::time::Duration;
@@ -80,6 +81,7 @@ pub(super) struct Probing {
     pub(super) round_trip: Option<RoundTrip>,
     /// Position in the ring buffer `recent_senders` that is overwritten next.
     pub(super) next_sender_slot: usize,
+    /// The members that have sent the latest datagrams. A slot is `None` until it is first used.
     pub(super) recent_senders: [Option<RecentSender>; RECENT_SENDERS_MAX],
 }
 
@@ -93,13 +95,14 @@ pub(super) struct RecentSender {
 /// A probe that waits for an ack.
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct Probe {
-    /// Destination of the ping.
+    /// Address to which the ping is sent, with the member that is expected there.
     pub(super) to: Target,
     /// ID of the probed member, the *target*.
     pub(super) id: NodeId,
     /// Epoch of the target at the start of the probe. If the target has announced a higher one since, a failure
     /// of the probe is ignored.
     pub(super) epoch: Epoch,
+    /// Sequence number of the ping, which its ack repeats.
     pub(super) sequence: u32,
     pub(super) started_at: Instant,
     /// Time at which other members are asked to ping the target (SWIM's ping-req); `None` once they have been asked.
@@ -124,7 +127,7 @@ pub(super) struct Relays {
     pub(super) pending: VecDeque<Relay>,
 }
 
-/// A ping to `target` on behalf of `requester`.
+/// A ping to `target` on behalf of `requester`. A [`Target`] is the address of any recipient, and not only of a probed member.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Relay {
     /// Sequence number of this member's ping to the target.
@@ -180,7 +183,7 @@ pub(super) struct Suspicion {
     pub(super) zone: u16,
     /// Whether the final notice, which warns the suspect shortly before the timeout, has been issued.
     pub(super) is_notified: bool,
-    /// End of the grace period, before which the suspicion does not time out. A suspect is granted one at most once:
+    /// End of the grace period, before which the suspicion does not time out. A suspect gets at most one grace period:
     /// when another member reports it dead, or when another suspect answers.
     pub(super) grace_until_ms: Option<NonZeroU32>,
     /// End of the [`MassSuspicion`], in milliseconds since `started_at`. The suspicion does not time out before it.
@@ -232,7 +235,7 @@ pub(super) struct RollCall {
     pub(super) round: u32,
     /// Maximum suspicion timeout when the roll call began.
     pub(super) timeout: Duration,
-    /// `None` once no further members are called. The members in `silent` are still pinged again, or suspected.
+    /// Progress through the table; `None` once no further members are called. Those in `silent` are still pinged, or suspected.
     pub(super) pass: Option<Pass>,
     /// Whether a probe has succeeded only over a stream, and no datagram has arrived since. Silence then proves nothing.
     pub(super) are_datagrams_blocked: bool,
@@ -257,6 +260,7 @@ pub(super) struct Pass {
     pub(super) remaining: usize,
     /// Number of members that were pinged in this pass.
     pub(super) called_count: usize,
+    /// Number of answers in this pass.
     pub(super) answer_count: usize,
 }
 
@@ -300,7 +304,7 @@ pub(super) struct Sender {
     /// `None` while there is nothing to send.
     pub(super) next_gossip_at: Option<Instant>,
     pub(super) last_gossip_at: Instant,
-    /// Time since which no updates are queued; `None` while some are.
+    /// Time since which the update queue is empty; `None` while it has updates.
     pub(super) settled_since: Option<Instant>,
     /// Time since which more updates are queued than fit into a few datagrams; `None` while there are fewer.
     pub(super) backlogged_since: Option<Instant>,
@@ -312,7 +316,7 @@ pub(super) struct Sender {
     pub(super) chosen: Vec<MemberIndex>,
 }
 
-/// Number of counters in the rate limit. Peers share them by their ID modulo this number, which bounds the memory.
+/// Number of counters in the rate limit. A *class* is the peers whose IDs map to the same counter, which bounds the memory.
 pub(super) const PEER_CLASSES: usize = 32;
 
 /// Rate limit for datagrams and requests from peers, counted per period.
@@ -333,13 +337,14 @@ pub(super) enum Effect {
     Any,
 }
 
-/// Requests (RPCs) that this member has sent on streams, and that wait for an answer.
+/// Requests (RPCs) that this member has sent on streams, and that wait for an answer. They are unrelated to a [`RollCall`].
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Calls {
     pub(super) next_id: u64,
     pub(super) open: SortedMap<CallId, Call>,
 }
 
+/// A request that waits for its answer.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Call {
     pub(super) to: Target,
@@ -351,7 +356,7 @@ pub(super) struct Call {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) enum Purpose {
     Join,
-    /// Fallback ping for the probe with this sequence number.
+    /// Ping over a stream, in case datagrams are blocked, for the probe with this sequence number.
     Ping {
         sequence: u32,
     },
@@ -360,7 +365,7 @@ pub(super) enum Purpose {
     /// Second step of a sync: exchanges the records that differ.
     Exchange,
     Metadata(Fetch),
-    /// Checks whether another process with this member's ID runs at an address.
+    /// Checks whether another process with this member's ID, and with this epoch and boot number, runs at an address.
     DuplicateProcess {
         epoch: Epoch,
         boot: u32,
@@ -388,7 +393,8 @@ pub(super) struct Syncing {
     pub(super) failed: VecDeque<FailedSync>,
     /// Whether the table is known to be incomplete, because a datagram referred to a member or record that it lacks.
     pub(super) is_incomplete: bool,
-    /// Whether a datagram carried a different membership hash, and the tables have not converged since.
+    /// Whether a datagram carried another hash of the table (*membership hash*) than this member's,
+    /// and the tables have not converged since.
     pub(super) has_disagreed: bool,
     /// Number of consecutive datagrams that carried this member's own membership hash.
     pub(super) consecutive_matches: u32,
@@ -456,7 +462,7 @@ pub(super) struct Healing {
 pub(super) struct LeaveState {
     pub(super) next_round_at: Instant,
     pub(super) round_count: u32,
-    /// Sequence numbers of the pings that carried the announcement.
+    /// Sequence numbers of the pings that carried the announcement, and have no ack yet.
     pub(super) unacked_sequences: Vec<u32>,
     pub(super) ack_count: usize,
     /// Number of rounds until the member has left; `None` while it still waits for acks.

@@ -24,7 +24,7 @@ use crate::base::shared_map::SharedMap;
 pub(super) const EPHEMERAL_COMMAND_BYTES_MAX: usize = 1024;
 /// Approximate size of an encoded entry without its key and value, in bytes.
 pub(super) const ENTRY_OVERHEAD_BYTES: usize = 24;
-/// Stands for a log index that the store has not recorded.
+/// Stands for a log index from before the first transaction, until which the store records no indexes.
 pub(super) const UNRECORDED_INDEX: LogIndex = LogIndex::new(0);
 
 /// The built-in state machine: an ordered key-value store with transactions, watches and ephemeral keys.
@@ -151,6 +151,7 @@ impl KeyValue {
         self.transaction_state.as_ref().map_or(UNRECORDED_INDEX, |state| state.last_index)
     }
 
+    /// Returns the recent changes of all keys. Fails before the first transaction.
     pub(super) fn history(&self) -> Result<&History<Entry>, Refusal> {
         self.transaction_state.as_ref().map(|state| &state.history).ok_or(Refusal::NoHistory)
     }
@@ -211,6 +212,7 @@ impl StateMachine for KeyValue {
         authorizer::authorizer()
     }
 
+    /// Deletes the ephemeral keys of the session.
     fn session_ended(&mut self, context: &Context, session: LogIndex) {
         let Some(state) = &mut self.transaction_state else { return };
         state.last_index = context.index;
@@ -221,7 +223,7 @@ impl StateMachine for KeyValue {
         self.trim_history();
     }
 
-    /// A recovery can lose changes that clients have seen, so the history starts over.
+    /// Starts the history over, because a forced recovery can lose changes that clients have seen.
     fn recovered(&mut self, context: &Context) {
         let Some(state) = &mut self.transaction_state else { return };
         state.last_index = context.index;
@@ -232,7 +234,9 @@ impl StateMachine for KeyValue {
         }
     }
 
-    /// Every put grows the state, except for ephemeral keys in a short transaction, so that locks work on a full disk.
+    /// Returns whether a command may grow the state, and so is rejected on a full disk.
+    ///
+    /// Every put counts, except that of an ephemeral key in a short transaction, so that locks keep working.
     fn grows(&self, command: &[u8]) -> bool {
         let is_short = command.len() <= EPHEMERAL_COMMAND_BYTES_MAX;
         let is_growing_put = |operation: &Operation| match operation {
@@ -257,8 +261,10 @@ impl StateMachine for KeyValue {
         self.query_again(query, unchanged_until)
     }
 
+    /// Answers a query that may have waited. The keys that it waits for have not changed up to `unchanged_until`.
     fn query_again(&self, query: &[u8], unchanged_until: LogIndex) -> Bytes {
         match Query::decode(query) {
+            // The bytes lack the prefix of a `Query`.
             None => {
                 let key = query;
                 encode_value_answer(self.entry(key).map(|entry| &entry.value))
@@ -268,11 +274,13 @@ impl StateMachine for KeyValue {
         }
     }
 
+    /// Returns the key prefix that a watch waits for, if it has no changes to report yet.
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
         let Some(Ok(Query::Watch { range, after })) = Query::decode(query) else { return None };
         // A watch that fails, for example because its changes are compacted, is answered at once.
         let Ok(mut changes) = self.changes_after(&range, after) else { return None };
-        if changes.next().is_some() { None } else { Some(range.common_prefix()) }
+        let has_changes = changes.next().is_some();
+        if has_changes { None } else { Some(range.common_prefix()) }
     }
 
     fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
@@ -308,6 +316,7 @@ impl StateMachine for KeyValue {
         }))
     }
 
+    /// Swaps in a store that the decoder has restored from a snapshot. Returns whether it did.
     fn exchange(&mut self, decoded: &mut Decoded) -> bool {
         decoded.swap(self)
     }

@@ -1,7 +1,8 @@
 //! The iterators of a [`SortedMap`], which all follow the order of its keys.
 //!
-//! Each holds the entries of a chunk at its `front` and at its `back`, and the whole chunks in its `middle`. It walks them
-//! with slice patterns, because `Flatten` would instantiate a dozen functions for each type of map.
+//! A map stores its entries in *chunks*: sorted vectors, of which only the last may be empty. An iterator holds the entries
+//! of one chunk at its `front`, those of another at its `back`, and the whole chunks between them in its `middle`. It walks
+//! them with slice patterns, because `Flatten` would instantiate a dozen functions for each type of map.
 
 use core::borrow::Borrow;
 use core::mem;
@@ -56,8 +57,9 @@ impl<K, V> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         let start = self.lower_bound_position(range.start_bound());
-        let end = self.upper_bound_position(range.end_bound()).max(start);
-        self.range_between(start, end)
+        let end = self.upper_bound_position(range.end_bound());
+        let is_inverted = end < start;
+        self.range_between(start, if is_inverted { start } else { end })
     }
 
     /// Iterates from `start` (inclusive) to `end` (exclusive).
@@ -73,6 +75,7 @@ impl<K, V> SortedMap<K, V> {
         }
     }
 
+    /// Iterates over all entries. `front` starts empty, and the first call of `next` fills it.
     fn full_range(&self) -> Range<'_, K, V> {
         Range { front: &[], middle: self.leading_chunks.as_slice(), back: self.last_chunk.as_slice() }
     }
@@ -136,7 +139,7 @@ impl<K, V> DoubleEndedIterator for Range<'_, K, V> {
     }
 }
 
-/// Defines an iterator over a whole map. It matches each entry against the pattern `$entry`, and yields `$part`.
+/// Defines an iterator over a whole map. It matches each entry against the pattern `$entry`, and yields `$part`, of type `$item`.
 macro_rules! exact_size_iterator {
     ($(#[$doc:meta])* $name:ident, $item:ty, $entry:pat => $part:expr) => {
         $(#[$doc])*
@@ -272,6 +275,7 @@ impl<K, V> Iterator for IntoIter<K, V> {
             return None;
         }
         self.remaining_count -= 1;
+        // Entries remain, so if `front` is used up, the next chunk has one.
         if self.front.len() == 0 {
             let next_chunk = self.middle.next().unwrap_or_else(|| mem::take(&mut self.back));
             self.front = next_chunk.into_iter();

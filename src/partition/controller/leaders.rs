@@ -3,7 +3,8 @@
 //! A node with a full or slow disk, or with a state machine that is behind, still sends heartbeats and is not fenced. But as a
 //! leader it rejects or delays all records. So another replica takes over, if one is in sync, fit and much faster.
 //!
-//! The *preferred leader* of a partition is its first replica. A *failback* returns the leadership to that replica.
+//! The *preferred leader* of a partition is its first replica. A *failback* returns the leadership to that replica. A *review* is
+//! one reconciliation pass of the controller, and a node's *watch* is what the controller remembers of that node.
 
 use super::watch::Watch;
 use super::{Controller, FitnessReport, LeaderRebalance};
@@ -28,18 +29,20 @@ impl Controller {
         let failback_delay = self.settings.beat_interval.saturating_mul(FAILBACK_HEARTBEATS);
         for (node, Watch { fitness, unfit_periods, .. }) in &mut self.watches {
             *fitness = fitness_of(*node);
-            let backoff_reset_at = unfit_periods.ineligible_until + self.settings.calm;
+            let backoff_reset_delay = self.settings.calm;
+            let backoff_reset_at = unfit_periods.ineligible_until + backoff_reset_delay;
             let has_stayed_fit = backoff_reset_at <= now;
             if has_stayed_fit {
                 unfit_periods.count = 0;
             }
+            // Only an unfit node reports how fast a replacement has to be.
             let is_unfit = fitness.takeover_delay_max.is_some();
             if is_unfit {
                 unfit_periods.since.get_or_insert(now);
             } else {
                 unfit_periods.since = None;
             }
-            // A node keeps its leaderships through a period that is shorter than the fence delay.
+            // A node keeps its leaderships until it has been unfit for as long as it takes to fence a dead node.
             let is_sustained =
                 unfit_periods.since.is_some_and(|since| since + self.settings.fence_delay <= now);
             if is_sustained {
@@ -60,7 +63,7 @@ impl Controller {
     #[cfg(feature = "knobs")]
     #[doc(hidden)]
     pub fn set_unfit(&mut self, now: Instant, unfit_node: NodeId) {
-        // The exact delays do not matter: the fit nodes report a delay of zero, which qualifies them to take over.
+        // Any positive latency will do: the fit nodes report a latency of zero, which qualifies them to take over.
         let delay = self.settings.silence_max;
         let unfit_report = FitnessReport { delay, takeover_delay_max: Some(delay / 2), lacks_state: false };
         self.record_fitness(now, &|node| {
@@ -68,7 +71,7 @@ impl Controller {
         });
     }
 
-    /// Handles a change of a partition, which may have taken the leadership from its preferred leader.
+    /// Marks the preferred leader of a changed partition for another examination, unless it leads that partition.
     pub(super) fn on_partition_change(&mut self, partition: &Partition) {
         if let Some(preferred_leader) = partition.replicas.first()
             && partition.leader != Some(*preferred_leader)
@@ -150,7 +153,7 @@ impl Controller {
         for (&node, watch) in self.watches.iter() {
             let is_past_failback_delay =
                 watch.active_for(now).is_some_and(|active_for| active_for >= failback_delay);
-            // A draining node regains no leadership, but a reassignment to it must end before its replica can move on.
+            // A draining node regains no leadership. It is examined to complete the reassignments to it, which block its drain.
             let is_due_for_failback = is_past_failback_delay
                 && (is_fit_and_active(now, node, watch, metadata) || is_draining(node, metadata));
             if watch.unfit_periods.is_sustained || (is_due_for_failback && !watch.leads_all_preferred) {
@@ -164,7 +167,7 @@ impl Controller {
         nodes
     }
 
-    /// Returns the first replica that can take over from an unfit leader.
+    /// Returns the first replica that can take over from an unfit leader: it is in sync and fit, and its latency is low enough.
     ///
     /// A draining node is the last choice. It must hand the leadership over again, but it serves records until then.
     fn replacement_leader(
@@ -181,7 +184,7 @@ impl Controller {
             })
         };
         let in_sync = partition.replicas.iter().copied().filter(|node| partition.in_sync.contains(node));
-        // `false` sorts first, so a node that is not draining wins.
+        // `false` sorts first, so this is the first node that is not draining, or else the first draining one.
         in_sync.filter(can_take_over).min_by_key(|node| is_draining(*node, metadata))
     }
 }
@@ -210,7 +213,8 @@ fn completion_command(id: PartitionId, partition: &Partition, metadata: &Metadat
 /// Returns whether a node is active, and has been fit for long enough to get a leadership.
 fn is_fit_and_active(now: Instant, node: NodeId, watch: &Watch, metadata: &Metadata) -> bool {
     let is_fit = watch.unfit_periods.since.is_none() && watch.unfit_periods.ineligible_until <= now;
-    is_fit && watch.active_for(now).is_some() && metadata.node(node).is_some()
+    let is_active = watch.active_for(now).is_some();
+    is_fit && is_active && metadata.node(node).is_some()
 }
 
 /// Returns whether the preferred leader can take over.

@@ -153,12 +153,13 @@ impl RaftConfig {
             Some(bind_address) => bind_address,
             None => resolve(&node_config.address)?,
         };
-        // The configured address is unusable in two cases, in which the node advertises one that it derives from `bind_address`.
-        let port_to_advertise = if self.addresses.contains_key(&self.node_id) {
-            // The node's entry is a wildcard, which peers cannot dial.
+        // In two cases, peers cannot use the configured address. The node then advertises the IP address that it binds.
+        let has_own_entry = self.addresses.contains_key(&self.node_id);
+        let port_to_advertise = if has_own_entry {
+            // First case: the entry is a wildcard.
             parse_wildcard(&node_config.address).map(|wildcard| wildcard.port())
         } else {
-            // The node has the default loopback address, but may listen elsewhere.
+            // Second case: the address is the default on 127.0.0.1, but the node binds another one.
             explicit_bind_address.map(|address| address.port())
         };
         if let Some(port) = port_to_advertise
@@ -173,7 +174,8 @@ impl RaftConfig {
         if let Some(memory_budget) = memory_budget {
             builder = builder.with_memory(memory_budget);
         }
-        Ok((builder.into(), temp_dir))
+        let settings: NodeSettings = builder.into();
+        Ok((settings, temp_dir))
     }
 
     /// Validates the fields, and converts them to the configuration of the sans-IO node and its credentials.
@@ -182,6 +184,7 @@ impl RaftConfig {
         let mut seen_ids = BTreeSet::from([self.node_id]);
         for peer_id in &self.peers {
             if !seen_ids.insert(*peer_id) {
+                // The error names this node, not the duplicate.
                 return Err(RaftNodeError::PeerTwice(self.node_id));
             }
         }
@@ -200,7 +203,7 @@ impl RaftConfig {
         let address = self.address_of(self.node_id)?;
         let limits = Limits {
             lease_reads: self.lease_reads,
-            // This allows for DNS caches if the address is a name.
+            // If the address is a DNS name, caches may still resolve it to an old IP address for this long.
             address_cache_time: Limits::address_cache_time_for(&address),
             ..Limits::default()
         };
@@ -267,7 +270,7 @@ fn parse_wildcard(name: &PeerName) -> Option<SocketAddr> {
     address.ip().is_unspecified().then_some(address)
 }
 
-/// Makes a node advertise the address on which it listens, or a derived one if that is a wildcard.
+/// Makes a node advertise `bind_address`. A wildcard is replaced by the address from which this host reaches the peers.
 fn set_advertised_address(node_config: &mut Config, bind_address: SocketAddr) -> Result<(), RaftNodeError> {
     let advertised_address = if bind_address.ip().is_unspecified() {
         let no_known_members = &[];
@@ -283,7 +286,7 @@ fn set_advertised_address(node_config: &mut Config, bind_address: SocketAddr) ->
             );
             node_config.address = address.to_string().parse()?;
         }
-        // A node without peers reaches itself even at a wildcard.
+        // A node without peers keeps its configured address, which it needs only to reach itself.
         Err(reason) if node_config.peers.is_empty() => {
             tracing::warn!(
                 "node {} advertises {}, which no other host can use: {reason}",

@@ -96,9 +96,9 @@ pub struct RaftNode {
     pub(super) watched: Watched,
     pub(super) reachability: watch::Receiver<Reachability>,
     pub(super) certificate_reloader: CertificateReloader,
-    /// Writes a flight recording. `None` if the flight recorder is disabled.
+    /// Makes the flight recorder write a recording. `None` if it is disabled.
     pub(super) recorder: Option<recorder::Trigger>,
-    /// The tasks that must end before the node counts as stopped.
+    /// Tracks the shutdown: the tasks and threads that must end before the node counts as stopped.
     pub(super) termination: Arc<Termination>,
     /// Dropping this guard stops the node.
     pub(super) owner_guard: Arc<OwnerGuard>,
@@ -117,7 +117,7 @@ impl RaftNode {
         }
     }
 
-    /// Runs a task until the node has stopped.
+    /// Runs a background task, which is cancelled once the node has stopped.
     #[cfg(feature = "config-base")]
     pub(crate) fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
         self.termination.spawn(task);
@@ -151,6 +151,7 @@ impl RaftNode {
                 Ok(()) => return Ok(()),
                 Err(reason) => reason,
             };
+            // A *takeover* moves the replicas of a replaced or removed member to other nodes.
             let needs_intervention = matches!(
                 reason,
                 NotReady::DiskFull

@@ -27,7 +27,7 @@ pub(in crate::quic) type Secret = [u8; 20];
 #[derive(Clone, Eq, PartialEq)]
 pub struct JoinToken {
     pub(crate) cluster: ClusterName,
-    /// Pins the cluster's CA, so that the joining node can authenticate the cluster.
+    /// Pins the cluster's certificate authority (CA), so that the joining node can authenticate the cluster.
     pub(crate) authority: AuthorityHash,
     secret: Secret,
 }
@@ -76,7 +76,8 @@ impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text =
             format!("{PREFIX}{}-{}-{}", self.cluster, hex::encode(self.authority), hex::encode(self.secret));
-        let checksum = hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..CHECKSUM_BYTES]);
+        let text_hash = digest(&SHA256, text.as_bytes());
+        let checksum = hex::encode(&text_hash.as_ref()[..CHECKSUM_BYTES]);
         write!(f, "{text}{checksum}")
     }
 }
@@ -106,7 +107,9 @@ impl FromStr for JoinToken {
 fn find_token(text: &str) -> Option<JoinToken> {
     let start = text.find(PREFIX)?;
     let is_delimiter = |character: char| !character.is_ascii_alphanumeric() && character != '-';
-    let token_text = text[start..].split(is_delimiter).next()?;
+    let rest = &text[start..];
+    let token_length = rest.find(is_delimiter).unwrap_or(rest.len());
+    let token_text = &rest[..token_length];
     // The name of the cluster may contain hyphens, so the parts are read from the end.
     let (cluster_and_authority, secret_and_checksum) = token_text.strip_prefix(PREFIX)?.rsplit_once('-')?;
     let (cluster_text, authority_hex) = cluster_and_authority.rsplit_once('-')?;
@@ -115,7 +118,7 @@ fn find_token(text: &str) -> Option<JoinToken> {
         authority: decode_hex_prefix(authority_hex)?,
         secret: decode_hex_prefix(secret_and_checksum)?,
     };
-    // Formatting recomputes the checksum.
+    // Formatting recomputes the checksum, which the decoding of the secret has ignored.
     let has_valid_checksum = token.to_string() == token_text;
     has_valid_checksum.then_some(token)
 }

@@ -17,7 +17,8 @@ use crate::storage::{Owner, Storage};
 
 /// Writes a backup of `storage` to `out`, without changing the storage.
 ///
-/// This calls [`Storage::recover`], so the caller must not have called it before.
+/// `owner` is the node and the cluster to which the storage belongs. This calls [`Storage::recover`], so the caller must not have
+/// called it before.
 ///
 /// # Errors
 ///
@@ -52,9 +53,10 @@ pub fn back_up_with(
     if !belongs_to_cluster {
         return Err(StartError::NoMember.into());
     }
+    // This fails unless a correct node with this ID could have written the state.
     durable.check(owner.node)?;
     let database_handle = database::open(&durable, state_machine)?;
-    // The metadata only supplies names for the report, so the backup proceeds without it.
+    // The metadata only supplies names for the report, so the backup proceeds even if it cannot be decoded.
     let metadata = durable.metadata().unwrap_or_default();
     let Durable { standing, snapshot, entries, hard_state, logs, .. } = durable;
     let snapshot = snapshot.ok_or(StartError::SnapshotMissing)?;
@@ -65,7 +67,7 @@ pub fn back_up_with(
         None => snapshot.at.index,
     };
     let partition_count = logs.iter().count();
-    // The batches of different partitions alternate in the store, and so they do in the backup.
+    // The batches of different partitions alternate in the storage, and keep that order in the backup.
     let format = Format { has_database: database_handle.is_some(), is_interleaved: partition_count > 1 };
     let mut writer = Writer::begin(out, format)?;
     let head = Head { owner: owner.clone(), snapshot, entries, hard_state, standing };
@@ -114,8 +116,9 @@ fn write_logs(
     let mut gaps = Vec::new();
     let mut write_result = Ok(());
     let mut write_batch = |partition: PartitionId, batch: Batch| -> Result<(), BackupError> {
-        // A batch without a payload stands for damaged records.
-        if batch.records.is_empty() {
+        // The storage returns a damaged batch as its header alone.
+        let is_damaged = batch.records.is_empty();
+        if is_damaged {
             on_gap.add_or_fail(&mut gaps, Gap::damaged(metadata, partition, batch.first..batch.end()))?;
         }
         // `Restart` creates an empty log at an offset. The first batch may begin before the log's start, and is trimmed below.
@@ -128,7 +131,7 @@ fn write_logs(
     };
     // The visitor cannot return an error. It keeps the error in `write_result`, and returns `false` to stop the read.
     storage.read_all(logs, &mut |partition, batch| {
-        // A store may also visit its tombstone logs, which are not in `logs`.
+        // The storage may also visit its tombstone logs, which are not in `logs`.
         if logs.get(partition).is_some() {
             write_result = write_batch(partition, batch);
         }
@@ -136,7 +139,7 @@ fn write_logs(
     })?;
     write_result?;
     for (partition, log) in logs.iter() {
-        // A log without batches has not been created yet.
+        // `write_batch` has created only the logs that have batches.
         if !written_partitions.contains(&partition) {
             writer.write_change(Change { partition, what: What::Restart(log.start()) })?;
         }

@@ -8,10 +8,11 @@
 //! record. A checkpoint that is missing, damaged, stale or in another format is ignored. It therefore need not be
 //! durable, and versions without checkpoints can use the same directory.
 //!
-//! A background job advances it by replaying the newly filled segments. No write waits for that job.
+//! A background job advances the checkpoint by replaying the newly filled segments. No write waits for that job. It runs once per
+//! *interval*: each time that the log has grown by two segments or by eight times the size of the checkpoint, whichever is more.
 //!
-//! The job runs each time that the log has grown by two segments or by eight times the size of the checkpoint,
-//! whichever is more.
+//! A segment is *released* when it leaves the start of the log. A [`Gap`] stands in for a damaged segment that was removed from
+//! the middle. The `owner_hash` identifies this node and its cluster in the header of each segment.
 
 use std::io;
 use std::sync::mpsc::{self, TryRecvError};
@@ -45,7 +46,7 @@ pub(super) fn load(folder: &dyn DynFolder, owner_hash: u64, segment_numbers: &[u
     let oldest_number = *segment_numbers.first()?;
     let last_covered_segment = *replay.full_segments.back()?;
 
-    // Segments may have been released since the checkpoint. The snapshot must then cover their Raft entries.
+    // Segments may have been released since the checkpoint. The snapshot must then cover their highest Raft index.
     while let Some(released_segment) =
         replay.full_segments.pop_front_if(|segment| segment.number < oldest_number)
     {
@@ -60,6 +61,7 @@ pub(super) fn load(folder: &dyn DynFolder, owner_hash: u64, segment_numbers: &[u
     }
     let is_continued = match Successor::read_after(folder, last_covered_segment.number, owner_hash)? {
         Successor::Record(first_record) => replay.is_continued_by(first_record.header),
+        // A gap records the byte offset at which the records of the previous segment end.
         Successor::Gap(gap) => gap.previous_end == last_covered_segment.end,
     };
     is_continued.then_some(replay)
@@ -67,6 +69,7 @@ pub(super) fn load(folder: &dyn DynFolder, owner_hash: u64, segment_numbers: &[u
 
 /// Reads the checkpoint file. Returns `None` if it is missing, damaged, inconsistent or in another format.
 fn read_and_verify(folder: &dyn DynFolder) -> Option<Replay> {
+    // With this read function, a bad block is an error.
     let bytes = read_file(folder, FILE_NAME, FileBytes::read).ok()?;
     let (checksum, body) = bytes.split_first_chunk::<CHECKSUM_BYTES>()?;
     if u64::from_le_bytes(*checksum) != xxh3_64_with_seed(body, FORMAT) {
@@ -116,7 +119,7 @@ fn advance(
     let uncovered_segments = full_segments.iter().skip(replay.full_segments.len());
     for (replayed_count, expected_segment) in uncovered_segments.enumerate() {
         let number = expected_segment.number;
-        // A checkpoint is tied to its log by its last record, which is unknown after a gap. So it cannot end there.
+        // A checkpoint is tied to its log by its last record, which is unknown after a gap. So a gap extends the limit.
         if replayed_count >= to_usize(segments_max) && replay.knows_last_record() {
             break;
         }
@@ -129,8 +132,8 @@ fn advance(
             LoadedSegment::load_with_bad_blocks_zeroed(folder, number, owner_hash).ok()?;
         let read_successor = || Successor::read_after(folder, number, owner_hash);
         let replayed_segment = replay.replay_segment(&mut loaded_segment, read_successor).ok()?.info;
-        // The replay stops early at damage.
-        if replayed_segment.end != expected_segment.end {
+        let has_stopped_at_damage = replayed_segment.end != expected_segment.end;
+        if has_stopped_at_damage {
             return None;
         }
         replay.full_segments.push_back(replayed_segment);
@@ -146,7 +149,7 @@ fn advance(
 /// Runs the background jobs that advance the checkpoint, one at a time.
 pub(super) struct Checkpointer {
     folder: Box<dyn DynFolder>,
-    /// The running job, if there is one.
+    /// Receives the result of the running job, if there is one.
     job_result: Option<JobResultReceiver>,
     /// Number of the segment that was the current one when the last job began.
     last_job_segment: u64,
@@ -154,7 +157,7 @@ pub(super) struct Checkpointer {
     checkpoint_bytes: u64,
 }
 
-/// Receives the result of [`advance`], after the job has dropped its handle to the directory.
+/// Receives the length of the checkpoint that a job has saved, or `None` if it has saved none.
 type JobResultReceiver = mpsc::Receiver<Option<u64>>;
 
 impl Checkpointer {
@@ -179,7 +182,8 @@ impl Checkpointer {
             return;
         }
         let interval_bytes = self.checkpoint_bytes * SEGMENT_BYTES_PER_CHECKPOINT_BYTE;
-        let interval_segments = (interval_bytes / last_segment.length).max(INTERVAL_SEGMENTS_MIN);
+        let segment_bytes = last_segment.length;
+        let interval_segments = (interval_bytes / segment_bytes).max(INTERVAL_SEGMENTS_MIN);
         let current_segment = last_segment.number + 1;
         if current_segment < self.last_job_segment + interval_segments {
             return;
@@ -187,11 +191,12 @@ impl Checkpointer {
         let (sender, receiver) = mpsc::channel();
         self.job_result = Some(receiver);
         self.last_job_segment = current_segment;
+        let segments_max = interval_segments * INTERVALS_PER_JOB;
+        // The job runs on another thread, with its own handle to the directory.
         let folder = self.folder.share();
         let full_segments = full_segments.to_vec();
         self.folder.run(Box::new(move || {
-            let checkpoint_bytes =
-                advance(&*folder, owner_hash, &full_segments, interval_segments * INTERVALS_PER_JOB);
+            let checkpoint_bytes = advance(&*folder, owner_hash, &full_segments, segments_max);
             // The handle keeps the directory locked, so it is dropped before the job reports its end.
             drop(folder);
             let _ = sender.send(checkpoint_bytes);

@@ -31,16 +31,17 @@ struct MutatedBody<'a> {
     mutants: Vec<&'a Mutant>,
 }
 
-/// Returns the text of a file with these mutants in it.
+/// Returns the text of a file with these mutants in it. Fails if one does not apply, or cannot be selected at runtime.
 pub fn join_mutants(source: &str, mutants: &[&Mutant]) -> Result<String, String> {
     let mut bodies_by_start: BTreeMap<usize, MutatedBody<'_>> = BTreeMap::new();
     for mutant in mutants {
         let replaced_range = mutant.replaced_range_in(source)?;
         let file = mutant.file.display();
         let tokens: TokenStream = source.parse().map_err(|error| format!("{file} is not Rust: {error}"))?;
+        let replaces_expression = mutant.expression;
         let range = match enclosing_function_body(tokens, &replaced_range) {
-            Some(range) => range,
-            None if mutant.expression => replaced_range,
+            Some(body_range) => body_range,
+            None if replaces_expression => replaced_range,
             None => {
                 return Err(format!(
                     "mutant {} cannot be selected at runtime; move it into an ordinary function",
@@ -52,6 +53,7 @@ pub fn join_mutants(source: &str, mutants: &[&Mutant]) -> Result<String, String>
         body.mutants.push(mutant);
     }
     let mut joined_source = String::new();
+    // Byte offset in `source` of the text that is not copied yet.
     let mut copied_until = 0;
     for body in bodies_by_start.into_values() {
         joined_source += &source[copied_until..body.range.start];

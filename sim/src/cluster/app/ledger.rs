@@ -31,6 +31,8 @@ const ACCOUNT_COUNT: u64 = 12;
 const TRANSFER_FEE: u64 = 1;
 /// Result of the commands that return no balance.
 const NO_BALANCE: u64 = 0;
+/// Result of [`Query::NextAlarm`] while no alarm is set.
+const NO_ALARM: u64 = 0;
 /// A result that no query can have, so that the checkers report it.
 const IMPOSSIBLE_RESULT: u64 = u64::MAX;
 
@@ -226,7 +228,10 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
                 self.balance(&from)
             }
             Command::Encode(encoding) => {
-                self.encoding = self.encoding.max(encoding);
+                // A command for an earlier variant is ignored, so a repaired encoding is never garbled again.
+                if encoding > self.encoding {
+                    self.encoding = encoding;
+                }
                 NO_BALANCE
             }
             Command::Close(account) => {
@@ -241,9 +246,10 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
         match query {
             Query::Balance(account) => self.balance(&account),
             Query::Deposited(_) => self.deposited,
-            Query::NextAlarm(_) => {
-                saturating_u64(self.alarms.next_deadline().unwrap_or_default().as_millis())
-            }
+            Query::NextAlarm(_) => match self.alarms.next_deadline() {
+                Some(deadline) => saturating_u64(deadline.as_millis()),
+                None => NO_ALARM,
+            },
             // Unlike `panic!`, this prints nothing.
             Query::Poison => std::panic::resume_unwind(Box::new(PANIC_MESSAGE)),
         }
@@ -251,11 +257,12 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
 
     /// Answers a query, and checks that its cluster time is not before that of a change that the state already contains.
     fn query_in(&self, context: &QueryContext, query: Query) -> u64 {
-        if context.time < self.alarms.last_activity_time { IMPOSSIBLE_RESULT } else { self.query(query) }
+        let has_time_gone_back = context.time < self.alarms.last_activity_time;
+        if has_time_gone_back { IMPOSSIBLE_RESULT } else { self.query(query) }
     }
 
     fn is_long_query(query: &Query) -> bool {
-        // The accounts 0, 1, 10 and 11 exercise the path for long queries. The choice is arbitrary.
+        // A long query is an expensive one, not a long poll. The choice of the accounts 0, 1, 10 and 11 is arbitrary.
         matches!(query, Query::Balance(account) if account.ends_with(['0', '1']))
     }
 
@@ -267,6 +274,7 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
         self.alarms.ring(context);
     }
 
+    /// Returns whether a query is a long poll whose result has not changed yet.
     fn waits(&self, query: &Query) -> bool {
         match query {
             Query::Deposited(last_seen) | Query::NextAlarm(last_seen) => {
@@ -276,12 +284,14 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
         }
     }
 
+    /// Rebuilds the cache after this state was loaded from a snapshot, and has replaced `previous`.
     fn restored(&mut self, previous: &mut Self) {
         // `previous` must be the state that was in use, which has a cache. If it has none, the next audit fails.
         let was_previous_in_use = previous.cached_deposited.is_some();
         self.cached_deposited = was_previous_in_use.then_some(self.deposited);
     }
 
+    /// Encodes a snapshot in the layout of `version`. Version 1 has only three of the fields.
     fn save(&self, version: u16) -> Vec<u8> {
         match version {
             1 => codec::encode(&(self.deposited, self.encoding, &self.balances)),

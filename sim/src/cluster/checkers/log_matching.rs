@@ -16,7 +16,7 @@ use super::{Rule, Verdict, broken};
 /// Remembers the hash of each log prefix.
 #[derive(Default)]
 pub struct LogMatching {
-    /// The durable log of each node.
+    /// The durable log of each node, by its ID.
     logs: SortedMap<u64, HashedLog>,
     /// The first write of the entry at each index and term.
     first_writes: SortedMap<Position, FirstWrite>,
@@ -55,7 +55,7 @@ impl LogMatching {
         self.check_write(node, durable.snapshot.as_ref(), &durable.entries)
     }
 
-    /// Checks a batch that is durable on `node`.
+    /// Checks a write to the Raft log of `node`, once that write is durable.
     pub fn on_written(&mut self, node: u64, batch: &WriteBatch) -> Verdict {
         self.check_write(node, batch.snapshot.as_ref(), &batch.entries)
     }
@@ -91,7 +91,8 @@ impl LogMatching {
     pub fn prefixes_of(&self, durable: &Durable) -> Vec<(LogIndex, Prefix)> {
         let Some(snapshot) = &durable.snapshot else { return Vec::new() };
         let mut log = HashedLog::default();
-        log.reset_to(snapshot, self.first_writes.get(&snapshot.at).map(|first_write| first_write.hash));
+        let replaced_prefix_hash = self.first_writes.get(&snapshot.at).map(|first_write| first_write.hash);
+        log.reset_to(snapshot, replaced_prefix_hash);
         for entry in &durable.entries {
             log.append(entry);
         }
@@ -129,8 +130,12 @@ impl HashedLog {
     /// log lacks the previous index.
     fn append(&mut self, entry: &Entry) -> Option<u64> {
         let offset = self.offset_of(entry.at.index)?;
-        let previous_prefix = self.prefixes.get(..offset)?.last()?;
-        // The seed mixes the previous hash with the term, so the hash covers both.
+        let is_after_snapshot = offset > 0;
+        if !is_after_snapshot {
+            return None;
+        }
+        let previous_prefix = self.prefixes.get(offset - 1)?;
+        // The seed mixes the previous hash with the term, so the new hash covers both. The rotation is arbitrary.
         let seed = previous_prefix.hash ^ entry.at.term.value().rotate_left(32);
         let hash = xxh3_64_with_seed(&codec::encode(&entry.content), seed);
         self.prefixes.truncate(offset);

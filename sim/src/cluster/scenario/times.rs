@@ -12,8 +12,8 @@
 //! Lasting faults are checked for 6 s, or in a fifth of the runs for 32 s, which exceeds a node's longest timers. Except
 //! in long runs, the other phases after the faults end once no call has failed for 2 s.
 //!
-//! A [`Trial`] is a run that also demands this of each call of each *program*: a simulated client or operator that uses
-//! the async API. The timeout is then 10 s, as in production.
+//! A *program* is a simulated client or operator that uses the async API. A [`Trial`] is a run in which each call of each program
+//! must succeed, too. Their timeout is then 10 s, as in production.
 //!
 //! In a trial, a follower leaves the ISR after a third of that timeout, as it does with the default timeout of a
 //! producer. A healthy node then has no slow background jobs, and is not restored from its serialized state as a test.
@@ -72,17 +72,23 @@ impl Shape {
         // A process that pauses or restarts takes up to a second. The rest is a margin.
         let restart_ms = 2000;
         // Split votes cost a few election timeouts.
-        let election_ms = 6 * self.election_max;
+        let election_timeout_max_ms = self.election_max;
+        let election_ms = 6 * election_timeout_max_ms;
         // A client may wait its full timeout for a response that never comes, and then once more to find the leader.
-        let client_retry_ms = 2 * self.patience;
-        let dns_lookup_ms = if self.slow_names { 2 * SLOW_LOOKUP_MS } else { 0 };
+        let client_timeout_ms = self.patience;
+        let client_retry_ms = 2 * client_timeout_ms;
+        // The bound allows for two slow lookups in a row.
+        let is_dns_slow = self.slow_names;
+        let dns_lookup_ms = if is_dns_slow { 2 * SLOW_LOOKUP_MS } else { 0 };
         restart_ms + election_ms + client_retry_ms + dns_lookup_ms
     }
 
-    /// Returns whether a trial demands at this time that all nodes without a planned fault are healthy.
+    /// Returns whether a trial is in force at this time, so that all nodes without a planned fault must be healthy.
     pub(crate) fn is_trial_active_at(&self, now_ms: u64) -> bool {
         match self.trial {
+            // Such a run has no faults, only an operator's procedure.
             Some(Trial::Graceful) => true,
+            // From the quorum phase on, only the minority with lasting faults is unhealthy.
             Some(Trial::Lasting) => now_ms >= self.faults_until,
             None => false,
         }
@@ -98,7 +104,7 @@ impl Shape {
     /// Their usual timeout, `patience`, is too short if a call has to get past a faulty node, or to queue at a leader that
     /// accepts few commands at once.
     pub(crate) fn timeout_after_faults_ms(&self) -> u64 {
-        // The clients of the coordination workload and the members of a group have several commands in flight.
+        // A client that takes locks (a *coordinator*) counts as three commands in flight, and a member of a group as two.
         let concurrent_commands = self.clients + 3 * self.coordinators + 2 * self.group_members;
         let may_queue = self.proposals_max < concurrent_commands;
         if self.trial.is_some() || may_queue { PRODUCTION_TIMEOUT_MS } else { self.patience }
@@ -111,22 +117,27 @@ impl Shape {
 
     /// Returns the retry window of producers, within which the replicas deduplicate a repeated batch.
     pub(crate) fn retries_within(&self) -> Duration {
-        if self.has_defaults {
+        let has_production_settings = self.has_defaults;
+        if has_production_settings {
             return replicas::Settings::default().retries_within;
         }
-        // With these margins, a producer stops retrying within the window, as measured by the clock of any node.
-        Duration::from_millis(self.call_timeout_ms() * 3 / 2 + 1750)
+        // With this margin, a producer stops retrying within the window, as measured by the clock of any node.
+        let timeout_ms = self.call_timeout_ms();
+        let margin_ms = timeout_ms / 2 + 1750;
+        Duration::from_millis(timeout_ms + margin_ms)
     }
 
-    /// Returns the factor by which a client lengthens a pause that begins at this time.
+    /// Returns the factor by which a client lengthens a pause between two calls that begins at this time.
     pub(crate) fn pause_factor_at(&self, now_ms: u64) -> u64 {
         let are_faults_over = now_ms >= self.faults_until;
+        let stays_slow_after_healing = self.keeps_pace;
         let is_slowed = match self.trial {
             Some(Trial::Graceful) => false,
-            Some(Trial::Lasting) => now_ms < self.quorum_until || self.keeps_pace,
-            None => self.keeps_pace,
+            Some(Trial::Lasting) => now_ms < self.quorum_until || stays_slow_after_healing,
+            None => stays_slow_after_healing,
         };
-        let has_pause_factor = self.pace > 0;
-        if are_faults_over && is_slowed && has_pause_factor { self.pace } else { 1 }
+        // `pace` is 0 if the scenario does not set it.
+        let pause_factor = if self.pace == 0 { 1 } else { self.pace };
+        if are_faults_over && is_slowed { pause_factor } else { 1 }
     }
 }

@@ -1,5 +1,8 @@
 //! Generates metadata commands. Most are nearly valid, because they usually carry the current epochs.
 //!
+//! In each `match` on a draw, the width of an arm's range is its weight. A *record* is what the metadata stores about a node, a
+//! topic or a partition. Small numbers are drawn from 0 on, so that some of them are invalid.
+//!
 //! The fuzz corpus depends on the order of the draws in [`random_command`], so further variations belong in [`distort`].
 #![expect(deprecated, reason = "released programs use `Recovery::Balanced`")]
 
@@ -23,8 +26,11 @@ const TOPIC_NAME_BYTES_MAX: u64 = 249;
 pub(super) fn random_command(rng: &mut Stream, metadata: &Metadata, last_index: LogIndex) -> Command {
     let node = random_node(rng);
     let node_epoch = random_node_epoch(rng, metadata, node);
-    // The version of the node's record that the command is based on, which is the index of its last change.
-    let seen_version = metadata.node(node).map_or(last_index, |node_record| node_record.changed);
+    // The version of a node's record is the index of its last change. A command has to name the current one.
+    let seen_version = match metadata.node(node) {
+        Some(node_record) => node_record.changed,
+        None => last_index,
+    };
     match rng.below(20) {
         0..=2 => Command::RegisterNode(random_registration(rng, metadata, node)),
         3..=5 => Command::UnfenceNode { node, epoch: node_epoch, seen: seen_version, applied: last_index },
@@ -41,7 +47,7 @@ pub(super) fn random_command(rng: &mut Stream, metadata: &Metadata, last_index: 
 
 fn random_registration(rng: &mut Stream, metadata: &Metadata, node: NodeId) -> Registration {
     let node_record = metadata.node(node);
-    // A token identifies a disk, and a boot ID a process. Both begin at 1.
+    // A token identifies a disk, and a boot ID a process. Both are 1 for a node that is not registered.
     let registered_token = node_record.map_or(1, |node_record| node_record.token.value());
     let registered_boot = node_record.map_or(1, |node_record| node_record.boot.value());
     let registered_epoch = node_record.map(|node_record| node_record.epoch);
@@ -77,6 +83,7 @@ fn random_topic_command(rng: &mut Stream, metadata: &Metadata) -> Command {
     let partition_count = u32::try_from(topic_record.partitions.len()).expect("a few");
     match rng.below(16) {
         0 => Command::DeleteTopic { topic },
+        // `from` is the number of partitions that the sender expects.
         1 => Command::AddPartitions { topic, from: partition_count, assignments: random_assignments(rng) },
         2 => Command::ConfigureTopic {
             topic,
@@ -153,7 +160,9 @@ fn random_alteration(
         leader_epoch: partition_record.leader_epoch,
         epoch: partition_record.epoch,
         in_sync: in_sync.into_iter().map(|node| (node, node_epoch_of(node))).collect(),
+        // Whether the leader has recovered from an unclean election.
         is_recovered: rng.chance(1, 4),
+        // Whether the leader's earlier proposals become invalid, even if the ISR stays the same.
         voids_earlier: rng.chance(1, 8),
     }
 }
@@ -182,7 +191,9 @@ fn random_plan_command(rng: &mut Stream, metadata: &Metadata) -> Command {
         .into_iter()
         .map(|(partition, from)| Change { partition, from, to: random_nodes(rng) })
         .collect();
-    Command::SubmitPlan { part: PlanPart::First { last: last_plan }, changes, is_last: rng.chance(3, 4) }
+    // A plan is submitted in parts. The first one names the previous plan.
+    let is_last_part = rng.chance(3, 4);
+    Command::SubmitPlan { part: PlanPart::First { last: last_plan }, changes, is_last: is_last_part }
 }
 
 fn random_topic_spec(rng: &mut Stream) -> TopicSpec {
@@ -223,11 +234,13 @@ pub(super) fn random_node(rng: &mut Stream) -> NodeId {
 /// Changes fields of a command to values that [`random_command`] does not draw.
 pub(super) fn distort(rng: &mut Stream, metadata: &Metadata, command: &mut Command) {
     match command {
+        // `features` is the highest feature level that the node supports.
         Command::RegisterNode(registration) => registration.features = random_below(rng, 4),
         Command::FenceNode { reason, .. } => *reason = FenceReason::Disk,
         // The node has applied its own registration, whose index is its epoch, or is one entry short of it.
         Command::UnfenceNode { epoch, applied, .. } => {
-            *applied = LogIndex::new(epoch.value().saturating_sub(rng.below(2)));
+            let lag = rng.below(2);
+            *applied = LogIndex::new(epoch.value().saturating_sub(lag));
         }
         Command::SetShare { rack, .. } => *rack = Some(random_rack(rng)),
         Command::CreateTopic { spec, assignments } => {
@@ -253,15 +266,15 @@ pub(super) fn distort(rng: &mut Stream, metadata: &Metadata, command: &mut Comma
             if let Some(plan) = metadata.plan() {
                 let submitted_count = u32::try_from(plan.changes.len()).expect("a few");
                 let leaves_gap = rng.chance(1, 8);
-                let from = if leaves_gap { submitted_count + 1 } else { submitted_count };
-                *part = PlanPart::Further { plan: plan.id, from };
+                let first_position = if leaves_gap { submitted_count + 1 } else { submitted_count };
+                *part = PlanPart::Further { plan: plan.id, from: first_position };
                 changes.retain(|_| rng.chance(1, 4));
             }
         }
         Command::DeregisterNode { .. } | Command::SetFeatureLevel { .. } => {
             *command = Command::SetFeatureLevel { from: random_below(rng, 3), to: random_below(rng, 4) };
         }
-        // These commands need no distortion, because the world's delays and duplicates already make their fields stale.
+        // Simulated delays and duplicates already make the fields of these commands stale.
         Command::BeginShutdown { .. }
         | Command::SetDraining { .. }
         | Command::DeleteTopic { .. }

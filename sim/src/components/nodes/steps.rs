@@ -57,6 +57,7 @@ impl World {
         }
         let is_reordered = self.draw_below(4) == 0;
         let position = if is_reordered { self.draw_below(self.packets_in_flight.len()) } else { 0 };
+        // One draw decides all faults, so a duplicate is also corrupted if this world corrupts messages.
         let fault_draw = self.draw_below(24);
         let is_duplicated = fault_draw == 0;
         let is_lost = fault_draw == 1;
@@ -88,9 +89,10 @@ impl World {
 
     /// Takes the link from a node to a random peer down, and brings it up again.
     fn flap_link(&mut self, node: NodeId) {
-        // Count on from the next node, wrapping around, so that the peer is never the node itself.
-        let skipped_count = self.rng.below(NODE_COUNT - 1);
-        let peer = node_id((node.value() + skipped_count) % NODE_COUNT + 1);
+        // The IDs form a ring that begins at 1. The distance is less than a full turn, so the peer is never the node itself.
+        let distance = 1 + self.rng.below(NODE_COUNT - 1);
+        let peer_position = (node.value() - 1 + distance) % NODE_COUNT;
+        let peer = node_id(1 + peer_position);
         self.handle_and_drain(
             node,
             NodeInput::link(address(peer), LinkState::Down { reason: "a cable".to_owned() }),
@@ -99,7 +101,7 @@ impl World {
         self.handle_and_drain(node, link_up_input(peer));
     }
 
-    /// Sends a request of a client or an operator to a node.
+    /// Sends a request of a client or an operator to a node, and carries out the node's outputs. Any reply is acceptable.
     fn send_request(&mut self, node: NodeId) {
         let request = self.random_request(node);
         let caller = if self.draw_below(2) == 0 { Caller::Client } else { Caller::Operator };
@@ -107,12 +109,15 @@ impl World {
         self.drain(node);
     }
 
+    /// Draws a request of any kind. Its log indexes are arbitrary, and small enough to be in the log at times.
     pub(super) fn random_request(&mut self, node: NodeId) -> Request {
         let key = Bytes::from(*pick(&mut self.rng, &["a", "b", "c", "d"]));
         let command = Command::Put { key: key.clone(), value: key.clone() }.encode();
         match self.draw_below(13) {
             0..=2 => Request::Propose(Proposal::Command(command)),
+            // Opens a client session.
             3 => Request::Propose(Proposal::Open { lifetime: Duration::from_secs(2) }),
+            // A command that is applied at most once. Its ticket names the session, and the oldest unanswered command.
             4 => match self.checker.sessions.last() {
                 Some(session) => {
                     let sequence_number = self.rng.below(REUSED_TICKET_COUNT);
@@ -126,6 +131,7 @@ impl World {
             6 => Request::Entries { from: LogIndex::new(self.rng.below(40)), limit: 10 },
             // A leadership transfer.
             7 => Request::HandOver { to: Some(self.random_node()) },
+            // A long poll for the metadata commands after an index.
             8 => Request::FollowMetadata { after: LogIndex::new(self.rng.below(60)) },
             9 => match admin::draw_command(self.processes.node(node).metadata(), &mut self.rng) {
                 Some(command) => Request::Propose(Proposal::Metadata(Box::new(command))),
@@ -165,6 +171,7 @@ impl World {
                 from_anybody: false,
             })
         };
+        // Without an epoch, a leader of any epoch accepts the request.
         Request::Ask { partition, epoch: None, ask: partition_request }
     }
 }

@@ -37,6 +37,7 @@ impl Consumer {
     ) -> Result<(Vec<Consumed>, Reservation), ConsumeFailure> {
         self.memory_share = share.clone();
         self.check_open().await?;
+        // `skip_to_valid` applies only to a failure of the latest read.
         self.pending_skip = None;
         let is_leader_known = self.target.route().is_ok();
         let has_backlog = is_leader_known && self.has_backlog().await?;
@@ -47,34 +48,39 @@ impl Consumer {
             let mut reservation = share.reserve(needed_bytes).await;
             let reader_before_read = self.reader.clone();
             let records = self.read_releasing_on_stall(&mut reservation, wait).await?;
-            needed_bytes = records.iter().map(memory_bytes).sum();
-            share.update_read_estimate(needed_bytes);
-            if reservation.try_resize(needed_bytes) {
-                self.last_read_bytes = if records.is_empty() { None } else { Some(needed_bytes) };
+            let read_bytes = records.iter().map(memory_bytes).sum();
+            share.update_read_estimate(read_bytes);
+            if reservation.try_resize(read_bytes) {
+                self.last_read_bytes = if records.is_empty() { None } else { Some(read_bytes) };
                 return Ok((records, reservation));
             }
             // The records do not fit, so rewind, and read them again with a reservation of their size.
+            needed_bytes = read_bytes;
             self.reader = reader_before_read;
+            // This drops what was read ahead.
             self.fetcher = Fetcher::default();
         }
     }
 
-    /// Returns whether the partition has records after the position. Until that is validated, this asks the leader.
+    /// Returns whether the partition has records after the consumer's position.
+    ///
+    /// This asks the leader, unless the position was validated against the leader's log, which also yields the high watermark.
     async fn has_backlog(&self) -> Result<bool, ConsumeFailure> {
-        if self.is_checked() {
+        let is_position_validated = self.is_checked();
+        if is_position_validated {
             return Ok(self.reader.offset().is_none_or(|offset| offset < self.high_watermark));
         }
-        // A reader that first needs the offsets of the log reads no records yet.
+        // If the reader's next request is for the offsets of the log, it needs no memory yet.
         let PartitionRequest::Consume(consume) = self.reader.request(ONE_BATCH_BYTES, Duration::ZERO) else {
             return Ok(false);
         };
-        // Below the feature level of exchanges, the leader would answer `Question::Epoch` with records, for which no memory
-        // is reserved. So assume a backlog.
+        // A request without records in its answer needs *exchanges* (requests about many partitions). Without them, the leader
+        // would send records for which no memory is reserved. So assume a backlog.
         if !self.target.manager.supports_exchanges() {
             return Ok(true);
         }
         let offset = self.reader.offset();
-        // If the log has a record at the offset, the answer has one batch, whose records are left out.
+        // This looks up the leader epoch at the offset. If a record is there, the answer has one batch header, and no records.
         let question = Question::Epoch(Consume { from: offset.unwrap_or_default(), ..consume });
         // The request must not tie the consumer to this topic, which may be recreated before its first read.
         let mut leader_request = fetcher::begin_read(&self.target, ExpectedLog::ANY, question);
@@ -98,14 +104,15 @@ impl Consumer {
         wait: Duration,
     ) -> Result<Vec<Consumed>, ConsumeFailure> {
         let manager = Arc::clone(&self.target.manager);
-        let route = self.target.route().ok();
+        let leader_route = self.target.route().ok();
         let mut read = pin!(self.read_records(self.memory_share.read_bytes_max(), wait));
         while reservation.bytes() > 0 {
             if let Ok(result) = timeout(STALL_TIMEOUT, &mut read).await {
                 return result;
             }
+            // A read that queues behind others to the same leader is not stalled while those make progress.
             let last_progress_at =
-                route.as_ref().and_then(|route| manager.exchanges().last_progress_at(&route.address));
+                leader_route.as_ref().and_then(|route| manager.exchanges().last_progress_at(&route.address));
             let is_stalled =
                 last_progress_at.is_none_or(|progress_at| progress_at.elapsed() >= STALL_TIMEOUT);
             if is_stalled {

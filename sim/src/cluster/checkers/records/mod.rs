@@ -10,7 +10,8 @@
 //! election moves it: the committed records become those that its winner has, and all rules continue.
 //!
 //! A *batch* is a record batch. Its *stamp* is its producer ID and sequence number, as for Kafka's idempotent producer. A
-//! *write* is what a node submits to its disk at once.
+//! *write* ([`WriteBatch`]) is what a node submits to its disk at once. A *step* of a node ends when it is *drained*: it has
+//! returned all its outputs, and is then checked.
 
 use core::ops::{Range, RangeInclusive};
 use core::time::Duration;
@@ -45,10 +46,13 @@ mod restored;
 mod retries;
 mod starts;
 
-/// Seconds for which a leader ignores that its wall clock is wrong.
+/// Error of its wall clock, in seconds, that a leader does not notice.
 const CLOCK_TRUST_SECONDS: u64 = 90;
 
-/// Bounds for the log start offset of each replica of a partition that is in sync or eligible.
+/// A batch without its records.
+type BatchHeader = Entry<()>;
+
+/// Bounds for the log start offset of each replica of a partition that is in sync, or otherwise eligible to lead (KIP-966).
 #[derive(Clone, Copy, Debug, Default)]
 struct StartBounds {
     /// Lower bound: the highest log start that was acknowledged to a client.
@@ -75,11 +79,11 @@ pub struct Records {
     sent_at: SortedMap<(PartitionId, ProducerId, u64), Duration>,
     /// Time at which each batch without a stamp first reached a node, by its encoded records.
     unstamped_sent_at: SortedMap<(PartitionId, Bytes), Duration>,
-    /// Time of the latest write of each node.
+    /// Time at which each node has submitted its latest write.
     last_write_at: SortedMap<u64, Duration>,
     /// Time at which the latest write of any node has completed.
     last_write_completed_at: Option<Duration>,
-    /// Simulated time. `None` if the ages of records are not checked: in this world, or since `are_clocks_uneven` was set.
+    /// Simulated time. `None` if the ages of records are not checked: the world never sets the time, or a clock has had a fault.
     now_for_age_checks: Option<Duration>,
     /// Whether the monotonic clock of some node has jumped or drifted.
     are_clocks_uneven: bool,
@@ -94,7 +98,7 @@ pub struct Records {
     /// Offset up to which each node's log was compared with `committed`.
     checked_ends: SortedMap<(u64, PartitionId), Offset>,
     /// Batches that each node has dropped from the start of its logs since its last check.
-    dropped_batches: SortedMap<(u64, PartitionId), Vec<Entry<()>>>,
+    dropped_batches: SortedMap<(u64, PartitionId), Vec<BatchHeader>>,
     /// Retention of the topics.
     retention_history: RetentionHistory,
     /// Leader epoch in which each node was the leader at its last check.
@@ -109,7 +113,7 @@ pub struct Records {
     superseded_baselines: Vec<SupersededBaseline>,
     /// Whether a node of an earlier release takes part. Such a node does not expose whether it has won an unclean election.
     has_old_release: bool,
-    /// Partitions that lost records when the cluster continued with one node. Clients that received those records may
+    /// Partitions that lost records when an operator rebuilt the cluster from one node. Clients that received those records may
     /// still report them.
     lost_in_recovery: BTreeSet<PartitionId>,
     /// Partitions that have lost a disk since all replicas were last in sync.
@@ -222,7 +226,7 @@ pub enum ClientResponse {
         /// Offset of the first remaining record.
         start: Offset,
     },
-    /// A search for the timestamp of a record has found a later offset.
+    /// A search by timestamp has skipped a record: for that record's timestamp, it has found a later offset.
     Skipped {
         /// Partition of the records.
         partition: PartitionId,
@@ -252,7 +256,7 @@ struct CommittedRecords {
     offsets_by_sequence: SortedMap<(ProducerId, u64), Offset>,
     /// Offset of each value. No value is produced twice.
     offsets_by_value: SortedMap<Bytes, Offset>,
-    /// Number of the last committed record, by simulated producer. A record's value contains both: see [`origin_of`].
+    /// Number of the last committed record of each simulated producer. [`origin_of`] reads producer and number from a value.
     last_record_numbers: SortedMap<u64, u64>,
 }
 
@@ -295,7 +299,7 @@ struct BatchMeta {
 }
 
 impl BatchMeta {
-    fn of(batch: &Entry<()>) -> BatchMeta {
+    fn of(batch: &BatchHeader) -> BatchMeta {
         BatchMeta { epoch: batch.epoch, count: batch.count, stamp: batch.stamp }
     }
 }
@@ -305,7 +309,7 @@ fn all_node_keys(id: PartitionId) -> RangeInclusive<(PartitionId, u64)> {
     (id, u64::MIN)..=(id, u64::MAX)
 }
 
-/// A bound that is not below any version of a topic.
+/// Upper bound for the version of a topic, which counts the changes of its configuration.
 const TOPIC_VERSION_MAX: u32 = u32::MAX;
 
 fn violation(description: String) -> Verdict {
@@ -361,7 +365,7 @@ impl Records {
             self.last_write_completed_at = self.now_for_age_checks;
         }
         let Input::Request { request, .. } = input else { return };
-        // A request holds one *question* for each of its partitions.
+        // A `Question` is a request for one partition. `plain` reduces each kind of append to a `Produce`.
         for (_tag, partition, question) in questions(request) {
             if let PartitionRequest::Produce(produce) = question.plain()
                 && let Some(now) = self.now_for_age_checks
@@ -383,6 +387,7 @@ impl Records {
     /// only these responses show its high watermark.
     pub fn on_fetch_response(&mut self, node: u64, deliveries: &[Delivery]) {
         for Delivery { partition, fetched, .. } in deliveries {
+            // The leader sends its high watermark only if the follower's log matches its own.
             if let Answer::Matches { high_watermark, .. } = fetched.answer {
                 let sent = SentWatermark { leader_epoch: fetched.fetch.leader_epoch, high_watermark };
                 self.sent_watermarks.insert((*partition, node), sent);
@@ -427,6 +432,7 @@ impl Records {
                 verdict = self.check_append(node, change);
             }
             self.remember_dropped_batches(node, change);
+            // `note` applies the change without the records.
             self.logs.entry(node).or_default().note(change);
             self.checked_states.remove(&(node, change.partition));
             let checked_end = self.checked_ends.entry((node, change.partition)).or_default();
@@ -461,12 +467,13 @@ impl Records {
         }
     }
 
-    /// Returns whether `timestamp` is far too early and the node has no later record: then a new node with a wrong clock
-    /// has written it. This is a known issue: see `docs/known-issues.md#topics`.
+    /// Returns whether a new node with a wrong clock has produced `timestamp`: it is far too early, and `node` has no batch with
+    /// a later one. This is a known issue: see `docs/known-issues.md#topics`.
     fn is_from_wrong_clock(&self, node: u64, timestamp: WallSeconds, now: Duration) -> bool {
         let true_wall_seconds = WALL_START_SECONDS + now.as_secs();
-        let is_early = u64::from(timestamp.0) + CLOCK_TRUST_SECONDS < true_wall_seconds;
-        let is_later = |batch: &Entry<()>| batch.time > timestamp && batch.time != WallSeconds::UNKNOWN;
+        let WallSeconds(timestamp_seconds) = timestamp;
+        let is_early = u64::from(timestamp_seconds) + CLOCK_TRUST_SECONDS < true_wall_seconds;
+        let is_later = |batch: &BatchHeader| batch.time > timestamp && batch.time != WallSeconds::UNKNOWN;
         let has_later_batch = |logs: &Logs<()>| logs.iter().any(|(_, log)| log.batches().any(is_later));
         is_early && !self.logs.get(&node).is_some_and(has_later_batch)
     }
@@ -475,9 +482,9 @@ impl Records {
     /// that is appended next, which comes from a wrong clock.
     fn forget_ages_of_untimed_batches(&mut self, node: u64, id: PartitionId) {
         let Some(log) = self.logs.get(&node).and_then(|logs| logs.get(id)) else { return };
-        let has_time = |batch: &&Entry<()>| batch.time != WallSeconds::UNKNOWN;
+        let has_time = |batch: &&BatchHeader| batch.time != WallSeconds::UNKNOWN;
         let last_timed_offset = log.batches().filter(has_time).map(|batch| batch.first).max();
-        let is_trailing = |batch: &&Entry<()>| last_timed_offset.is_none_or(|offset| batch.first > offset);
+        let is_trailing = |batch: &&BatchHeader| last_timed_offset.is_none_or(|offset| batch.first > offset);
         for batch in log.batches().filter(is_trailing) {
             self.appended_at.insert((id, batch.first, batch.epoch), None);
         }
@@ -508,7 +515,7 @@ impl Records {
         let appended_at = if is_from_wrong_clock {
             None
         } else if has_write_just_completed && let Some(arrived_at) = arrived_at {
-            // A batch that had to wait for the previous write is as old as its request, but no older than that write.
+            // A batch that had to wait for the previous write dates from its request, or from that write if it began later.
             let previous_write_at = self.last_write_at.get(&node).copied().unwrap_or_default();
             Some(previous_write_at.max(*arrived_at))
         } else {
@@ -583,7 +590,7 @@ impl Records {
             if let Some(topic) = topic {
                 self.retention_history.record_retention(id.topic, topic.version, topic.spec.retention);
             }
-            // If the node no longer knows the topic, all versions up to the last one count.
+            // If the node no longer knows the topic, it may have applied any later version of the retention.
             let topic_version = topic.map_or(TOPIC_VERSION_MAX, |topic| topic.version);
             self.check_dropped_batches(node, id, topic_version, replica)?;
             self.check_committed_records(node, id, state)?;
@@ -661,12 +668,12 @@ impl Records {
         let Some(dropped) = self.dropped_batches.get(&(node, id)) else { return Ok(()) };
         let deletable_before = self.deletable_before.get(&id).copied().unwrap_or_default();
         // Retention need not allow a deletion that a client has asked for.
-        let dropped_by_retention: Vec<&Entry<()>> =
+        let dropped_by_retention: Vec<&BatchHeader> =
             dropped.iter().filter(|batch| deletable_before < batch.end()).collect();
         if dropped_by_retention.is_empty() {
             return Ok(());
         }
-        let arrived_at = |batch: &&Entry<()>| {
+        let arrived_at = |batch: &&BatchHeader| {
             let stamp = batch.stamp?;
             self.sent_at.get(&(id, stamp.producer, stamp.sequence))
         };
@@ -679,7 +686,7 @@ impl Records {
             ));
         }
         let appended_at =
-            |batch: &&Entry<()>| self.appended_at.get(&(id, batch.first, batch.epoch)).copied().flatten();
+            |batch: &&BatchHeader| self.appended_at.get(&(id, batch.first, batch.epoch)).copied().flatten();
         let youngest_age = if let Some(now) = self.now_for_age_checks
             && let Some(last_appended_at) = dropped_by_retention.iter().filter_map(appended_at).max()
         {
@@ -688,7 +695,7 @@ impl Records {
             None
         };
         let Some(log) = self.log(node, id) else { return Ok(()) };
-        let is_committed = |batch: &&Entry<()>| batch.end() <= replica.high_watermark();
+        let is_committed = |batch: &&BatchHeader| batch.end() <= replica.high_watermark();
         let remaining_bytes: u64 =
             log.batches().filter(is_committed).map(|batch| u64::from(batch.length)).sum();
         if self.retention_history.allows_drop(node, id.topic, topic_version, remaining_bytes, youngest_age) {
@@ -712,16 +719,16 @@ impl Records {
         let Some(log) = self.logs.get(&node).and_then(|logs| logs.get(id)) else { return Ok(()) };
         // The later of the epochs in which the node leads now or led at its last check; `None` for a follower. A former leader
         // may have committed records before it learned that it was replaced.
-        let latest_led_epoch = state.leads.into_iter().chain(previous_epoch).max();
+        let latest_led_epoch = [state.leads, previous_epoch].into_iter().flatten().max();
         // Records that are not on the disk yet are checked later, since they may have been truncated in the meantime.
         let checkable_end = state.high_watermark.min(state.durable).min(log.end());
         let checked_end = self.checked_ends.get(&(node, id)).copied().unwrap_or_default();
         if checkable_end <= checked_end {
             return Ok(());
         }
-        // The log of a follower may restart beyond the records that its disk still holds.
-        let unchecked_from =
-            if latest_led_epoch.is_some() { checked_end } else { checked_end.max(state.start) };
+        // A follower may have restarted its log at a later offset, while its disk still holds the earlier records.
+        let has_led = latest_led_epoch.is_some();
+        let unchecked_from = if has_led { checked_end } else { checked_end.max(state.start) };
         let committed = self.committed.entry(id).or_default();
         let batches = dropped.iter().chain(log.batches());
         for batch in batches.filter(|batch| batch.end() > unchecked_from && batch.end() <= checkable_end) {
@@ -743,8 +750,8 @@ impl Records {
             let mut sent_watermarks = self.sent_watermarks.range(all_node_keys(id)).map(|(_, sent)| sent);
             let covering_watermark = sent_watermarks
                 .find(|sent| batch.epoch <= sent.leader_epoch && batch.end() <= sent.high_watermark);
-            let Some(commit_epoch) = latest_led_epoch.or(covering_watermark.map(|sent| sent.leader_epoch))
-            else {
+            let watermark_epoch = covering_watermark.map(|sent| sent.leader_epoch);
+            let Some(commit_epoch) = latest_led_epoch.or(watermark_epoch) else {
                 return violation(format!(
                     "node {node}, which follows in {id}, holds {} to be committed, and no leader does",
                     batch.first
@@ -824,19 +831,19 @@ impl Records {
         self.written_records.keys().filter(|(id, ..)| id.topic == topic).map(|(id, ..)| id.number).collect()
     }
 
-    /// Returns an exemption for each partition whose baseline may have moved, and each replica that has lost its disk.
+    /// Returns the checks that were waived: one for each partition whose baseline may have moved, and one for each wiped replica.
     pub fn exemptions(&self) -> Vec<Exemption> {
         let loss_exemptions =
             self.unclean_partitions.union(&self.lost_in_recovery).map(|_| Exemption::RecordsMayBeLost);
         loss_exemptions.chain(self.wiped_replicas.iter().map(|_| Exemption::UncheckedCopy)).collect()
     }
 
-    /// Checks whether a partition may have lost committed records, as the manual allows.
+    /// Returns whether a partition may have lost committed records, in an unclean election or a forced recovery.
     pub fn may_have_lost(&self, id: PartitionId) -> bool {
         self.unclean_partitions.contains(&id) || self.lost_in_recovery.contains(&id)
     }
 
-    /// Checks whether the baseline of a partition is unknown, because an earlier release may have won an unclean election.
+    /// Returns whether the baseline of a partition is unknown, because an earlier release may have won an unclean election.
     fn has_unknown_baseline(&self, id: PartitionId) -> bool {
         self.has_old_release && self.unclean_partitions.contains(&id)
     }
