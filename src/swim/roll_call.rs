@@ -124,7 +124,7 @@ impl Swim {
 
     /// Runs one round: pings or suspects the silent members whose turn it is, and calls the next batch.
     pub(super) fn roll_call_if_due(&mut self) {
-        if self.roll_call.next_round_at.is_none_or(|next| next > self.now) {
+        if self.roll_call.next_round_at.is_none_or(|next_round_at| next_round_at > self.now) {
             return;
         }
         self.roll_call.next_round_at = Some(self.now + self.period());
@@ -192,8 +192,8 @@ impl Swim {
         silence.ping_count += 1;
         // The pings are spread evenly over the first half of the timeout.
         let timeout_rounds = self.roll_call.timeout.as_nanos() / self.period().as_nanos();
-        let gap_count = u128::from(PINGS_BEFORE_SUSPICION - 1);
-        let rounds_between_pings = timeout_rounds / 2 / gap_count;
+        let interval_count = u128::from(PINGS_BEFORE_SUSPICION - 1);
+        let rounds_between_pings = timeout_rounds / 2 / interval_count;
         let delay_rounds = if silence.ping_count < PINGS_BEFORE_SUSPICION {
             saturating_u32(rounds_between_pings)
         } else {

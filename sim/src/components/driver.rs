@@ -190,10 +190,10 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
     }
 
     /// Starts a process. The queued work of the host's previous process is lost.
-    pub(super) fn start(&mut self, host: H, machine: NodeMachine<M>) {
+    pub(super) fn start(&mut self, host: H, node_machine: NodeMachine<M>) {
         self.start_count += 1;
         let process = Process {
-            machine,
+            machine: node_machine,
             busy_until: self.now,
             process_id: self.start_count,
             queue: Queue::default(),

@@ -51,8 +51,8 @@ impl KeyValue {
             }
             BorrowedCommand::Get { key } => Answer::Value(self.value(key)),
             BorrowedCommand::CompareAndSet { key, expected, value } => {
-                let current = self.entry(key).map(|entry| &entry.value[..]);
-                if current != expected {
+                let current_value = self.entry(key).map(|entry| &entry.value[..]);
+                if current_value != expected {
                     return Answer::Conflict(self.value(key));
                 }
                 self.put(context, key, value);

@@ -150,28 +150,29 @@ impl Certificate {
 /// Returns the highest load, in millionths of the node's share, among the nodes that take replicas. It is 0 if none of
 /// them has any load.
 fn highest_load_in_millionths(table: &PlacementTable<'_>, load_by_node: &[u64]) -> u64 {
-    let load_of = |node: u32| u128::from(load_by_node[to_usize(node)]);
-    let weight_of = |node: u32| u128::from(table.node(node).weight);
+    let load_of = |node_index: u32| u128::from(load_by_node[to_usize(node_index)]);
+    let weight_of = |node_index: u32| u128::from(table.node(node_index).weight);
     let total_load: u128 = table.recipients().map(load_of).sum();
     let total_weight: u128 = table.recipients().map(weight_of).sum();
     if total_load == 0 {
         return 0;
     }
     // `load / share`, where the share is `total_load * weight / total_weight`.
-    let load_in_millionths =
-        |node: u32| 1_000_000 * load_of(node) * total_weight / (total_load * weight_of(node));
+    let load_in_millionths = |node_index: u32| {
+        1_000_000 * load_of(node_index) * total_weight / (total_load * weight_of(node_index))
+    };
     saturating_u64(table.recipients().map(load_in_millionths).max().unwrap_or(0))
 }
 
 fn unsatisfied_constraints(table: &PlacementTable<'_>, quotas: &Quotas) -> Vec<Unsatisfied> {
-    let mut violations = Vec::new();
+    let mut unsatisfied = Vec::new();
     for row in &table.rows {
         let partition = table.partition(row);
         let slots = table.slots_of(row);
         let vacancy_count = slots.iter().filter(|node| **node == NO_NODE).count();
         let missing = row.shortfall + u32::try_from(vacancy_count).expect("at most the factor");
         if missing > 0 {
-            violations.push(Unsatisfied::Replicas { partition, missing });
+            unsatisfied.push(Unsatisfied::Replicas { partition, missing });
         }
         // A row whose slots all fit into one rack cannot exceed the cap, which saves the expensive check below.
         if row.rack_cap >= row.slot_count() {
@@ -187,7 +188,7 @@ fn unsatisfied_constraints(table: &PlacementTable<'_>, quotas: &Quotas) -> Vec<U
             // Report each rack once.
             let is_first_in_rack = table.count_in_rack(&slots[..position], rack) == 0;
             if replicas > allowed && is_first_in_rack {
-                violations.push(Unsatisfied::Rack {
+                unsatisfied.push(Unsatisfied::Rack {
                     partition,
                     node: table.node(*node).id,
                     replicas,
@@ -200,8 +201,8 @@ fn unsatisfied_constraints(table: &PlacementTable<'_>, quotas: &Quotas) -> Vec<U
         let replicas = table.load[node];
         let share = quotas.share_ceil[node];
         if replicas > share {
-            violations.push(Unsatisfied::Balance { node: node_info.id, replicas, share });
+            unsatisfied.push(Unsatisfied::Balance { node: node_info.id, replicas, share });
         }
     }
-    violations
+    unsatisfied
 }

@@ -188,8 +188,8 @@ impl Client {
             self.fail_if_reached(Stage::Stopping).await?;
             // The node may hold the request until it has applied an index.
             let is_long_poll = true;
-            let identity = self.shared.sender();
-            let pending_reply = local_node.request(identity, make_request(), deadline, is_long_poll);
+            let sender = self.shared.sender();
+            let pending_reply = local_node.request(sender, make_request(), deadline, is_long_poll);
             match self.unless_closed(pending_reply).await? {
                 Ok(Reply::Answer { applied, answer }) => return Ok(Answered { applied, answer }),
                 // These rejections are temporary.

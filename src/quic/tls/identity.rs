@@ -98,9 +98,9 @@ impl Identity {
 }
 
 /// Returns the DNS names for the certificate of a principal.
-pub(super) fn dns_names_of(holder: &Principal, cluster: &ClusterName) -> Vec<String> {
-    let mut names = vec![format!("{holder}.{cluster}.{TOP_LEVEL_DOMAIN}")];
-    if matches!(holder.role(), Caller::Node(_)) {
+pub(super) fn dns_names_of(principal: &Principal, cluster: &ClusterName) -> Vec<String> {
+    let mut names = vec![format!("{principal}.{cluster}.{TOP_LEVEL_DOMAIN}")];
+    if matches!(principal.role(), Caller::Node(_)) {
         names.push(server_name(cluster));
     }
     names

@@ -392,20 +392,23 @@ impl RestoredLogs {
     /// A store would accept a log with a gap, and then refuse to open.
     fn advance_log_end(&mut self, change: &Change) -> Result<(), BackupError> {
         let partition = change.partition;
-        let gap_error =
+        let discontinuity_error =
             || BackupError::Damaged(format!("the records of partition {partition} are not consecutive"));
         let old_end = self.log_ends.remove(&partition);
         let new_end = match (&change.what, old_end) {
             (What::Remove, _) => return Ok(()),
             (What::Restart(start), _) => *start,
-            (What::Append(batch), Some(end)) if batch.first == end && batch.count > 0 => {
-                let batch_end = end.value().checked_add(batch.count.into()).ok_or_else(gap_error)?;
+            (What::Append(record_batch), Some(end))
+                if record_batch.first == end && record_batch.count > 0 =>
+            {
+                let batch_end =
+                    end.value().checked_add(record_batch.count.into()).ok_or_else(discontinuity_error)?;
                 Offset::new(batch_end)
             }
             (What::Trim(start), Some(end)) if *start <= end => end,
             (What::Committed(_), Some(end)) => end,
             (What::Append(_) | What::Trim(_) | What::Committed(_) | What::Truncate(_), _) => {
-                return Err(gap_error());
+                return Err(discontinuity_error());
             }
         };
         self.log_ends.insert(partition, new_end);
@@ -436,14 +439,14 @@ impl RestoredLogs {
 fn move_restart_to_first_batch(changes: &mut [Change]) {
     if let [
         Change { partition, what: What::Restart(start) },
-        Change { partition: batch_partition, what: What::Append(batch) },
+        Change { partition: batch_partition, what: What::Append(record_batch) },
         ..,
     ] = changes
         && partition == batch_partition
-        && batch.first <= *start
-        && start.value() - batch.first.value() < u64::from(batch.count)
+        && record_batch.first <= *start
+        && start.value() - record_batch.first.value() < u64::from(record_batch.count)
     {
-        *start = batch.first;
+        *start = record_batch.first;
     }
 }
 

@@ -22,8 +22,8 @@ pub trait DiskState: Clone + Default {
     fn sector_count(command: &Self::Command) -> u64;
     /// Evicts the pages that the kernel considers clean. This may happen after a process was killed.
     fn evict(&mut self);
-    /// Drops unsynced data in a power loss, as `cut` describes.
-    fn lose_power(&mut self, cut: CrashMode, rng: &mut Stream) -> Loss;
+    /// Drops unsynced data in a power loss, as `crash_mode` describes.
+    fn lose_power(&mut self, crash_mode: CrashMode, rng: &mut Stream) -> Loss;
 }
 
 /// A disk with its pending commands.
@@ -87,8 +87,8 @@ impl<C: DiskState> BusyDisk<C> {
         }
     }
 
-    /// Simulates a crash of the kind `cut`, after the first `done_count` pending commands. Returns what was lost.
-    pub fn cut_after(&mut self, done_count: usize, cut: CrashMode, rng: &mut Stream) -> Loss {
+    /// Simulates a crash of the kind `crash_mode`, after the first `done_count` pending commands. Returns what was lost.
+    pub fn cut_after(&mut self, done_count: usize, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
         self.ended_process_count += 1;
         let pending_commands = core::mem::take(&mut self.pending_commands);
         let (done_commands, unsent_commands) =
@@ -97,7 +97,7 @@ impl<C: DiskState> BusyDisk<C> {
             self.settled.apply(command);
         }
         let mut loss = Loss::default();
-        if cut == CrashMode::Killed {
+        if crash_mode == CrashMode::Killed {
             if let Some(command) = unsent_commands.first() {
                 self.settled.apply_partially(command, rng);
             }
@@ -106,7 +106,7 @@ impl<C: DiskState> BusyDisk<C> {
                 self.settled.evict();
             }
         } else {
-            loss = self.settled.lose_power(cut, rng);
+            loss = self.settled.lose_power(crash_mode, rng);
         }
         // A real process blocks in each call, so the disk never received the commands after the crash point.
         loss.unsent_sectors = unsent_commands.iter().map(C::sector_count).sum::<u64>();
@@ -179,8 +179,8 @@ impl Loss {
     ///
     /// Torn and reordered writes are observable only if some of the unsynced sectors are lost and others are not.
     #[must_use]
-    pub fn is_typical_of(self, cut: CrashMode) -> bool {
-        match cut {
+    pub fn is_typical_of(self, crash_mode: CrashMode) -> bool {
+        match crash_mode {
             CrashMode::Killed | CrashMode::Lost => self.has_lost_data(),
             CrashMode::Torn | CrashMode::Reordered => {
                 0 < self.lost_sectors && self.lost_sectors < self.unsynced_sectors

@@ -187,17 +187,17 @@ impl SimFolder {
         lock(&self.disk).pending_commands().iter().any(|change| matches!(change, Change(Operation::Name(_))))
     }
 
-    /// Simulates a crash of the kind `cut`, after a random prefix of the pending changes. Returns what was lost.
+    /// Simulates a crash of the kind `crash_mode`, after a random prefix of the pending changes. Returns what was lost.
     ///
     /// Call it before the process is dropped, so that writes from its destructors do not reach the disk.
-    pub fn cut(&self, cut: CrashMode, rng: &mut Stream) -> Loss {
+    pub fn cut(&self, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
         let done_count = below(rng, self.pending() + 1);
-        self.cut_after(done_count, cut, rng)
+        self.cut_after(done_count, crash_mode, rng)
     }
 
-    /// Simulates a crash of the kind `cut`, after the first `done_count` pending changes. Returns what was lost.
-    pub fn cut_after(&self, done_count: usize, cut: CrashMode, rng: &mut Stream) -> Loss {
-        lock(&self.disk).cut_after(done_count, cut, rng)
+    /// Simulates a crash of the kind `crash_mode`, after the first `done_count` pending changes. Returns what was lost.
+    pub fn cut_after(&self, done_count: usize, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
+        lock(&self.disk).cut_after(done_count, crash_mode, rng)
     }
 
     /// Returns the durable contents.
@@ -619,23 +619,23 @@ impl DiskState for FolderState {
         }
     }
 
-    fn lose_power(&mut self, cut: CrashMode, rng: &mut Stream) -> Loss {
+    fn lose_power(&mut self, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
         // `CrashMode::Lost` drops everything that is not synced. Under the other kinds of power loss, some of it survives.
-        let may_lose_folder = !rng.chance(1, 2) || cut == CrashMode::Lost;
+        let may_lose_folder = !rng.chance(1, 2) || crash_mode == CrashMode::Lost;
         let loses_folder = !self.is_folder_durable && may_lose_folder;
         if loses_folder {
             *self = FolderState { last_file_id: self.last_file_id, ..FolderState::default() };
             return Loss::default();
         }
         let kept_count =
-            if cut == CrashMode::Lost { 0 } else { below(rng, self.unsynced_name_changes.len() + 1) };
+            if crash_mode == CrashMode::Lost { 0 } else { below(rng, self.unsynced_name_changes.len() + 1) };
         for change in &self.unsynced_name_changes[..kept_count] {
             apply_name_change(&mut self.durable_names, change);
         }
         self.unsynced_name_changes.clear();
         let mut loss = Loss::default();
         for file in self.files.values_mut() {
-            loss += file.lose_power(cut, rng);
+            loss += file.lose_power(crash_mode, rng);
         }
         let named_file_ids: Vec<u64> = self.durable_names.values().copied().collect();
         self.files.retain(|file_id, _| named_file_ids.contains(file_id));

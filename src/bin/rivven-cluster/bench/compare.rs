@@ -87,9 +87,9 @@ async fn measure(
     other_program: &Path,
     options: &Options,
 ) -> Result<Comparison, Failure> {
-    let blame_other = |failure: Failure| Failure(format!("{}: {failure}", other_program.display()));
+    let name_other_program = |failure: Failure| Failure(format!("{}: {failure}", other_program.display()));
     let mut bench = Bench::start(cluster, options).await?;
-    let mut other_bench = Bench::start(other_cluster, options).await.map_err(blame_other)?;
+    let mut other_bench = Bench::start(other_cluster, options).await.map_err(name_other_program)?;
     let other_path = other_program.display().to_string();
     let disk = measure_disk(cluster).await?;
     if !options.json {
@@ -102,20 +102,20 @@ async fn measure(
     let mut rows = Vec::new();
     let phases = options.phases();
     for spec in options.row_specs() {
-        let mut turns = Vec::new();
+        let mut measured_turns = Vec::new();
         for turn_index in 0..options.turns {
             let is_this_build_first = turn_index % 2 == 0;
             if is_this_build_first {
                 let this_build = bench.measure_row(spec, phases).await?;
-                let other_build = other_bench.measure_row(spec, phases).await.map_err(blame_other)?;
-                turns.push(Turn { this_build, other_build });
+                let other_build = other_bench.measure_row(spec, phases).await.map_err(name_other_program)?;
+                measured_turns.push(Turn { this_build, other_build });
             } else {
-                let other_build = other_bench.measure_row(spec, phases).await.map_err(blame_other)?;
+                let other_build = other_bench.measure_row(spec, phases).await.map_err(name_other_program)?;
                 let this_build = bench.measure_row(spec, phases).await?;
-                turns.push(Turn { this_build, other_build });
+                measured_turns.push(Turn { this_build, other_build });
             }
         }
-        let compared_row = ComparedRow::new(spec, &turns);
+        let compared_row = ComparedRow::new(spec, &measured_turns);
         if !options.json {
             println!("{compared_row}");
         }

@@ -80,8 +80,8 @@ pub(super) async fn connect_and_write_keys(
     connection_count: usize,
     key_count: u64,
 ) -> Result<LoadGenerator, Failure> {
-    let connections = (0..connection_count).map(|_| cluster.client(Caller::Client, CLIENT_TIMEOUT));
-    let generator = LoadGenerator::new(connections.collect::<Result<_, _>>()?, key_count)?;
+    let clients = (0..connection_count).map(|_| cluster.client(Caller::Client, CLIENT_TIMEOUT));
+    let generator = LoadGenerator::new(clients.collect::<Result<_, _>>()?, key_count)?;
     generator.write_keys().await?;
     Ok(generator)
 }

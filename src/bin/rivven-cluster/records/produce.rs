@@ -224,8 +224,8 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
 async fn send(producer: &Producer, line: ParsedLine) -> Result<Written, ProduceFailure> {
     let ParsedLine { partition, record, opaque } = line;
     match (partition, opaque) {
-        (Some(partition), Some(Opaque { format, count })) => {
-            producer.send_batch(partition, OpaqueBatch::new(format, count, record.value)).await
+        (Some(partition), Some(Opaque { format, count: record_count })) => {
+            producer.send_batch(partition, OpaqueBatch::new(format, record_count, record.value)).await
         }
         (Some(partition), None) => producer.send_to(partition, record).await,
         // `parse_line` rejects an opaque batch without a partition.

@@ -111,7 +111,7 @@ fn own_registration(cx: &Context) -> Option<Registration> {
         boot: cx.boot,
         address: cx.config.address.clone(),
         // The node epoch under which the metadata has this node, if it is registered.
-        known: cx.metadata().node(node).map(|record| record.epoch),
+        known: cx.metadata().node(node).map(|node_record| node_record.epoch),
         // This names no earlier epoch as having ended in a clean shutdown.
         ended: None,
         // A follower acknowledges only what is on its disk.
@@ -124,7 +124,8 @@ fn own_registration(cx: &Context) -> Option<Registration> {
 
 /// Returns whether the controller has moved this node's partition leaderships, or no controller is available to do so.
 pub(in crate::node) fn has_left_partitions(cx: &Context) -> bool {
-    let is_active = cx.metadata().node(cx.config.id).is_some_and(|record| record.state == NodeState::Active);
+    let is_active =
+        cx.metadata().node(cx.config.id).is_some_and(|node_record| node_record.state == NodeState::Active);
     let has_controller = cx.leader().is_some();
     !is_active || !has_controller
 }
