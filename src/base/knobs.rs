@@ -121,7 +121,7 @@ mod lowered {
     /// Returns the value of a knob on this thread, if it is lowered.
     pub(super) fn value_of(knob: Knob) -> Option<usize> {
         ACTIVE_KNOBS.with_borrow(|Knobs(slots)| {
-            // The used slots come first.
+            // The used slots come first, so the first empty one ends the search.
             let mut lowered_knobs = slots.iter().map_while(|slot| *slot);
             let (_, value) = lowered_knobs.find(|(candidate, _)| *candidate == knob)?;
             Some(value.get().into())

@@ -98,9 +98,11 @@ pub fn quarantine_store<F: Folder>(folder: &F) -> Result<(), StorageError> {
 
 fn rename_store_files<F: Folder>(folder: &F) -> io::Result<()> {
     let names = folder.list()?;
-    // The number of the last quarantine, or 0 if there was none.
+    // The highest number among the quarantined files, or 0 if there are none.
     let last_number = names.iter().filter_map(|name| quarantine_number(name)).max().unwrap_or(0);
+    // If the marker has that number, some files were renamed before a crash. If it has the next number, none were.
     let was_interrupted = read_marker_number(folder) == Some(last_number);
+    // Renaming must not overwrite a file that is already quarantined.
     let has_name_collision = || names.iter().any(|name| names.contains(&quarantined_name(last_number, name)));
     let number = if was_interrupted && !has_name_collision() {
         // An interrupted quarantine keeps its number, because the salvage tool reads only the files of one number.
@@ -130,7 +132,7 @@ fn quarantine_number(name: &str) -> Option<u64> {
 fn write_in_progress_marker<F: Folder>(folder: &F, number: u64) -> io::Result<()> {
     let is_marker_new = !folder.list()?.iter().any(|name| name == IN_PROGRESS_MARKER);
     let result = folder.create(IN_PROGRESS_MARKER).and_then(|mut file| {
-        // The write fails on a full disk. An empty marker is enough to finish the quarantine after a crash.
+        // The write may fail on a full disk, which is ignored: an empty marker is enough to finish the quarantine after a crash.
         let _ = file.write(0, &number.to_le_bytes());
         file.sync().and_then(|()| folder.sync())
     });

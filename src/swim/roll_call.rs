@@ -1,7 +1,8 @@
 //! Roll call: finds the crashed members when too few survivors are left to probe them in time.
 //!
 //! SWIM detects a crash quickly because every member probes. If most members crash at once, the survivors have to probe
-//! all of them, one per period. Their helpers are dead too, so their health scores worsen, and the periods grow eightfold.
+//! all of them, one per period. The *helpers* that they ask for indirect probes are dead too, so their own health scores
+//! worsen, and the periods grow eightfold.
 //!
 //! A member therefore starts a roll call when a probe fails and one of the helpers is silent as well. In a *pass* over its
 //! table, it *calls* the other members in batches, which means that it sends each a first ping. One batch is called per
@@ -13,7 +14,7 @@
 //!   ├─ ping ────┼─ ping ─────┼─ ping ─────┼─ ping ─┼─ Suspect ─────────────────┼─ Dead
 //! ```
 //!
-//! The caller may itself be slow or cut off, so for the first half of the timeout it accuses no member. Any datagram from
+//! This member may itself be slow or cut off, so for the first half of the timeout it suspects no other. Any datagram from
 //! a silent member counts as its answer. A member that is still silent after the last ping becomes a suspect, and the
 //! time for which it has been silent counts toward its timeout. The pings have the kind `HealPing`, because members of
 //! every version answer it, and it does not use up the retransmissions of queued updates.
@@ -28,7 +29,7 @@ use crate::base::id::NodeId;
 use crate::base::primitives::saturating_u32;
 use crate::base::time::Instant;
 
-/// Number of members in the first batch. Later batches double the number of members called so far.
+/// Number of members in the first batch. Each later batch is as large as all earlier ones together.
 const BATCH_MIN: usize = 16;
 /// Maximum number of members in a batch.
 const BATCH_MAX: usize = 64;
@@ -93,10 +94,10 @@ impl Swim {
     /// Starts a pass over all members, unless one is in progress.
     pub(super) fn begin_roll_call(&mut self) {
         // A roll call makes up for the slower probes of local health awareness, so they are enabled together.
-        let is_enabled = self.config.caution.awareness;
+        let has_health_awareness = self.config.caution.awareness;
         // Ordinary probes reach a few peers soon enough.
         let has_few_peers = self.table.live_peers().len() <= MASS_SUSPICION_THRESHOLD_MIN;
-        if !is_enabled || has_few_peers || self.roll_call.pass.is_some() {
+        if !has_health_awareness || has_few_peers || self.roll_call.pass.is_some() {
             return;
         }
         let index_bound = self.table.index_bound();
@@ -124,7 +125,8 @@ impl Swim {
 
     /// Runs one round: pings or suspects the silent members whose turn it is, and calls the next batch.
     pub(super) fn roll_call_if_due(&mut self) {
-        if self.roll_call.next_round_at.is_none_or(|next_round_at| next_round_at > self.now) {
+        let is_due = self.roll_call.next_round_at.is_some_and(|due_at| due_at <= self.now);
+        if !is_due {
             return;
         }
         self.roll_call.next_round_at = Some(self.now + self.period());
@@ -140,8 +142,8 @@ impl Swim {
                 no_longer_pinged.push(id);
             }
         }
-        // These members stay in `silent` until all are suspected, because a mass suspicion reads from it how long they
-        // have been silent.
+        // These members leave `silent` only now, because raising a suspicion can begin a mass suspicion, which reads from
+        // `silent` how long they have not answered.
         for id in no_longer_pinged {
             self.roll_call.silent.remove(&id);
         }
@@ -199,12 +201,13 @@ impl Swim {
         } else {
             LAST_PING_WAIT_ROUNDS
         };
-        // The earliest round that is still to come is the next one.
+        // A member is due in the next round at the earliest.
         silence.due_round = self.roll_call.round.saturating_add(delay_rounds.max(1));
         let id = self.table.entry(index).id();
         self.roll_call.silent.insert(id, silence);
         self.roll_call.by_due_round.insert((silence.due_round, id));
-        self.send(self.target_at(index), Kind::HealPing, Body::Empty, NO_SEQUENCE, FirstItem::Nothing);
+        let no_extra_update = FirstItem::Nothing;
+        self.send(self.target_at(index), Kind::HealPing, Body::Empty, NO_SEQUENCE, no_extra_update);
     }
 
     /// Pings a silent member again, or suspects it after the last ping. Returns whether it was pinged.
@@ -212,7 +215,7 @@ impl Swim {
         let silence = self.roll_call.silent[&id];
         let Some(index) = self.table.find(id) else { return false };
         let (state, epoch) = self.state_and_epoch(index);
-        // A new epoch shows that the member was alive after the first ping.
+        // A new epoch, which extends SWIM's incarnation number, shows that the member was alive after the first ping.
         if !state.is_live() || epoch != silence.epoch {
             return false;
         }
@@ -224,6 +227,7 @@ impl Swim {
             return false;
         }
         self.suspect_on_own_evidence(id, silence.epoch);
+        // The time for which the member has been silent counts toward its suspicion timeout.
         let silent_for = self.period() * (self.roll_call.round - silence.first_round);
         self.suspicions.cap_timeout(index, self.now + self.roll_call.timeout.saturating_sub(silent_for));
         false

@@ -30,12 +30,12 @@ use crate::kit::runtime::event_queue::Queue;
 const INPUTS_PER_TURN: u32 = 1024;
 const WALL_CLOCK_START: WallSeconds = WallSeconds(1_800_000_000);
 
-/// Something that a process has to do.
+/// An item in the queue of a process.
 pub(super) enum Work {
     Input(NodeInput),
     /// An operation on the node's store. Its result becomes an input.
     Task(StoreTask),
-    /// Work that production runs on another thread. Its result becomes an input.
+    /// A computation that the production driver runs on another thread. Its result becomes an input.
     Job(NodeJob),
 }
 
@@ -145,7 +145,7 @@ pub(super) trait Driver {
         self.end_turn(host, input_count);
     }
 
-    /// Lets time pass until a condition holds. Returns whether it did so in time.
+    /// Lets time pass until a condition holds. Returns `false` if the timeout expires first.
     fn run_until(&mut self, timeout: Duration, mut condition: impl FnMut(&mut Self) -> bool) -> bool {
         let deadline = self.processes().now + timeout;
         while !condition(self) {
@@ -298,7 +298,7 @@ pub(super) fn address(node: NodeId) -> PeerName {
     format!("node{node}:9093").parse().expect("a host and a port")
 }
 
-/// Returns the one of the three nodes that has the ID or the address of a peer.
+/// Resolves a peer, which is given by its ID or its address, to one of the [`three_node_ids`].
 pub(super) fn recipient(peer: &Peer) -> Option<NodeId> {
     three_node_ids().into_iter().find(|node| match peer {
         Peer::Node(id) => id == node,

@@ -73,8 +73,8 @@ impl KeyValue {
         {
             return Err(Refusal::TooManyOperations);
         }
-        let is_met = conditions.iter().all(|(key, test)| self.condition_holds(key, test));
-        let operations = if is_met { then } else { otherwise };
+        let conditions_hold = conditions.iter().all(|(key, test)| self.condition_holds(key, test));
+        let operations = if conditions_hold { then } else { otherwise };
         // There is no rollback, so every possible failure is detected before the first change.
         self.check_operations(context, &operations)?;
         self.record_command_index(context.index);
@@ -85,8 +85,8 @@ impl KeyValue {
                 Operation::Put { key, value, is_held: is_ephemeral } => {
                     let requested_session = if is_ephemeral { context.session } else { None };
                     let session = self.preserved_session(context, &key).or(requested_session);
-                    let previous_entry = self.set_or_delete(key, Some(NewValue { value, session }));
-                    Outcome::Put(previous_entry)
+                    let old_entry = self.set_or_delete(key, Some(NewValue { value, session }));
+                    Outcome::Put(old_entry)
                 }
                 Operation::Delete(range) => {
                     let keys: Vec<Bytes> = self.entries_in(&range).map(|(key, _)| key.to_bytes()).collect();
@@ -101,7 +101,7 @@ impl KeyValue {
                 }
             });
         }
-        Ok(Transacted { is_met, at: context.index, outcomes })
+        Ok(Transacted { is_met: conditions_hold, at: context.index, outcomes })
     }
 
     /// Runs a scan of a transaction that has passed [`check_operations`](Self::check_operations).
@@ -139,6 +139,7 @@ impl KeyValue {
 
     /// Checks that all operations will succeed.
     fn check_operations(&self, context: &Context, operations: &[Operation]) -> Result<(), Refusal> {
+        // Ephemeral keys are *attached* to a session, which *holds* them.
         let mut newly_attached_count = 0;
         let mut deleted_count = 0;
 
@@ -155,7 +156,7 @@ impl KeyValue {
                 }
                 Operation::Put { .. } => {}
                 Operation::Delete(range) => {
-                    // One key beyond the limit is enough to refuse. The simulator can lower a limit with its `Knob`.
+                    // One key beyond the limit is enough to refuse. `Knob::or` returns its argument, except in the simulator.
                     deleted_count += self.entries_in(range).take(DELETED_MAX + 1).count();
                     if deleted_count > Knob::DeletedKeys.or(DELETED_MAX) {
                         return Err(Refusal::TooManyKeys);
@@ -194,6 +195,7 @@ impl KeyValue {
     /// Sets a key before the first transaction. No history keeps the old value, so it is overwritten in place.
     fn put_without_history(&mut self, context: &Context, key: &[u8], value: &[u8]) {
         let counts_key_versions = self.follows_system_keys_level();
+        // Below feature level `INDEXES`, these entries do not record when they were created and modified.
         let index = if context.feature_level >= INDEXES { context.index } else { UNRECORDED_INDEX };
         // Stays `None` if the key is new.
         let mut old_value_bytes = None;
@@ -217,7 +219,7 @@ impl KeyValue {
         }
     }
 
-    /// Sets a key, or deletes it if `new_value` is `None`. Returns the previous entry. The history must have started.
+    /// Sets a key, or deletes it if `new_value` is `None`. Returns the old entry. The history must have started.
     pub(super) fn set_or_delete(&mut self, key: Bytes, new_value: Option<NewValue>) -> Option<Entry> {
         let counts_key_versions = self.follows_system_keys_level();
         let state = self.transaction_state.as_mut().expect("the first transaction begins to keep changes");
@@ -300,11 +302,12 @@ impl KeyValue {
     pub(super) fn trim_history(&mut self) {
         let Some(state) = &mut self.transaction_state else { return };
         let Some(last_changes) = &mut self.last_changes else {
-            // Below feature level `SYSTEM_KEYS`, the limits are fixed, and dropped changes are not summarized.
+            // Below feature level `SYSTEM_KEYS`, the limits are fixed, and no `last_changes` summarize the dropped changes.
             state.history.trim();
             return;
         };
         let bytes_max = self.live_bytes.clamp(HISTORY_BYTES_MIN, CHANGE_BYTES_MAX);
+        // If the last command alone exceeds the limit, a copy of its changes is saved for the watches.
         self.oversized_command.save_and_trim(&mut state.history, bytes_max, |history| {
             history.trim_to(bytes_max, |dropped| last_changes.record(&dropped.key, dropped.at));
         });

@@ -1,4 +1,7 @@
 //! Translates between the released [`Message`] and the node's own [`PeerMessage`].
+//!
+//! `Message` cannot gain variants. Later kinds of messages therefore travel as values that earlier releases never send: as
+//! readiness probes, as state transfers, or, for most, as an [`Extension`]. [`PeerMessage`] says what each message means.
 
 use std::sync::Arc;
 
@@ -21,8 +24,8 @@ const PROBE_BIT: u64 = 1 << 63;
 /// A call number that is never assigned. It marks an extension, or an item of `Forwards` that is not a proposal.
 pub(super) const NO_CALL_NUMBER: u64 = 0;
 
-// The kinds of a `StateMessage`, which transfers a state on disk. It travels as the chunk of a snapshot at index 0, which cannot
-// exist. The field `length` of that snapshot carries the kind, and the chunk's `offset` carries the request number or the log index.
+// The kinds of a `StateMessage`, which transfers a state on disk. It travels as a chunk (`Part`) of a snapshot at index 0, which
+// cannot exist. The snapshot's `length` carries the kind, and the chunk's `offset` carries the request number or the log index.
 const STATE_REQUEST: u64 = 1;
 const STATE_CHUNK: u64 = 2;
 const WANTS_SNAPSHOT: u64 = 3;
@@ -31,6 +34,7 @@ pub(in crate::node) fn decode(from: NodeId, message: Message) -> PeerMessage {
     match message {
         Message::Formation(message) => PeerMessage::Formation(message),
         Message::Raft(message) => PeerMessage::Raft(message),
+        // `Forward` passes one proposal to the leader, `Forwards` a batch of them, and `Forwarded` is the response.
         Message::Forward { call, term, proposal } => PeerMessage::Forward { call, term, proposal },
         Message::Forwards { term, wanted: items } => {
             PeerMessage::Forwards { term, proposals: attach_senders(items) }
@@ -52,21 +56,22 @@ pub(in crate::node) fn decode(from: NodeId, message: Message) -> PeerMessage {
             Some(probe) => PeerMessage::ProbeResponse { probe, commit: index },
             None => PeerMessage::ReadIndexAt { call, index },
         },
+        // A join request, and its response.
         Message::Announce { listing, life, proves } => PeerMessage::Announce { listing, life, proves },
         Message::Notice { to, token, notice } => {
             PeerMessage::Notice { to, token: token::decode(token), notice }
         }
-        Message::Meet { address } => PeerMessage::Meet { address },
-        Message::Dismissed { node } => PeerMessage::Dismissed { node },
+        Message::Meet { address: gossip_address } => PeerMessage::Meet { address: gossip_address },
+        Message::Dismissed { node: removed_node } => PeerMessage::Dismissed { node: removed_node },
         Message::Beat(heartbeat) => PeerMessage::Beat(heartbeat),
-        Message::Alterations(alterations) => PeerMessage::Alterations(alterations),
+        Message::Alterations(isr_changes) => PeerMessage::Alterations(isr_changes),
         Message::Records(message) => records::decode(message),
     }
 }
 
-/// Encodes a message of the process with this node ID and boot number.
-pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) -> Message {
-    let unused_call_id = CallId { node, boot, number: NO_CALL_NUMBER };
+/// Encodes a message that node `from` sends in its process `boot`.
+pub(in crate::node) fn encode(message: PeerMessage, from: NodeId, boot: BootId) -> Message {
+    let unused_call_id = CallId { node: from, boot, number: NO_CALL_NUMBER };
     let no_position = Position::default();
     let single_extension = |extension| encode_extensions(unused_call_id, no_position, [extension]);
     match message {
@@ -89,10 +94,10 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
         PeerMessage::Notice { to, token, notice } => {
             Message::Notice { to, token: token::encode(token), notice }
         }
-        PeerMessage::Meet { address } => Message::Meet { address },
-        PeerMessage::Dismissed { node } => Message::Dismissed { node },
+        PeerMessage::Meet { address: gossip_address } => Message::Meet { address: gossip_address },
+        PeerMessage::Dismissed { node: removed_node } => Message::Dismissed { node: removed_node },
         PeerMessage::Beat(heartbeat) => Message::Beat(heartbeat),
-        PeerMessage::Alterations(alterations) => Message::Alterations(alterations),
+        PeerMessage::Alterations(isr_changes) => Message::Alterations(isr_changes),
         PeerMessage::Replicas(ReplicaMessage::OutOfRangeResponse(response)) => {
             single_extension(Extension::OutOfRangeResponse(response))
         }
@@ -124,7 +129,7 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
             single_extension(Extension::OlderCluster { node, is_final })
         }
         PeerMessage::ClusterAge { time, listing, applied } => {
-            encode_extensions(unused_call_id, applied, [Extension::ClusterAge { time, node, listing }])
+            encode_extensions(unused_call_id, applied, [Extension::ClusterAge { time, node: from, listing }])
         }
         // A message without extensions decodes as `Unknown` again.
         PeerMessage::Unknown => encode_extensions(unused_call_id, no_position, []),
@@ -162,6 +167,7 @@ fn decode_extensions(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
     Some(match decode_entry(first_entry)? {
         Extension::Introduction { rules, wants_reply } => {
             let second_extension = other_entries.first().and_then(decode_entry);
+            // The hash of the initial state is optional, and follows as an extension of its own.
             let initial_state =
                 if let Some(Extension::InitialState(hash)) = second_extension { Some(hash) } else { None };
             PeerMessage::Introduction(Introduction { boot, rules, initial_state, wants_reply })

@@ -1,4 +1,4 @@
-//! Checks permissions and limits, then passes a request to the part in which it waits, or rejects it at once.
+//! Checks the permissions and limits for a request, then passes it to the part of the node that serves it, or rejects it.
 //!
 //! A sender's [`Rank`] is its privilege level: removed node, client, member or operator.
 
@@ -35,6 +35,7 @@ impl Core<'_> {
         request: RemoteRequest,
     ) {
         let sender = match requester {
+            // The driver has announced the sender earlier, or it is anonymous.
             Requester::Role(role) => self.cx.access.sender_of(role),
             // Only the node itself may use a reserved request ID.
             Requester::Named(_) if compat::ids::is_reserved(id) => {
@@ -42,7 +43,8 @@ impl Core<'_> {
             }
             Requester::Named(sender) => sender,
         };
-        self.cx.access.seen.record(&sender);
+        let seen_callers = &mut self.cx.access.seen;
+        seen_callers.record(&sender);
         match self.check_request(&sender, &request) {
             Ok(()) => self.serve_request(id, sender, request),
             Err(rejection) => self.cx.reject_request(id, rejection),
@@ -63,13 +65,16 @@ impl Core<'_> {
     fn watch_metadata(&mut self, id: RequestId, after_index: LogIndex) {
         let Core { cx, state, .. } = self;
         let is_member = cx.raft.is_some();
-        match state.readiness.state_current_until(cx) {
-            None if is_member => cx.reject_request(id, Rejection::Unconfirmed),
-            Some(current_until) if after_index >= state.metadata_watchers.last_change_index() => {
-                state.metadata_watchers.watch(cx, id, after_index, current_until)
-            }
+        let current_until = state.readiness.state_current_until(cx);
+        if is_member && current_until.is_none() {
+            cx.reject_request(id, Rejection::Unconfirmed);
+        } else if let Some(current_until) = current_until
+            && after_index >= state.metadata_watchers.last_change_index()
+        {
+            state.metadata_watchers.watch(cx, id, after_index, current_until);
+        } else {
             // There are changes to return at once, or the node is no member yet and the queue rejects the request.
-            Some(_) | None => self.queue_local_read(id, ReadRequest::MetadataChanges { after: after_index }),
+            self.queue_local_read(id, ReadRequest::MetadataChanges { after: after_index });
         }
     }
 
@@ -84,6 +89,7 @@ impl Core<'_> {
             }
             RemoteRequest::Query(bytes) => self.queue_linearizable_read(id, query_request(sender, bytes)),
             RemoteRequest::QueryStale(bytes) => self.queue_local_read(id, query_request(sender, bytes)),
+            // A new cluster has yet to set the size of its hash ring, so the client would use a wrong one.
             RemoteRequest::Metadata if awaits_virtual_node_count(cx) => {
                 cx.reject_request(id, Rejection::Busy)
             }
@@ -188,6 +194,7 @@ impl Core<'_> {
         {
             return self.state.forwards.forward(&mut self.cx, id, *leader, submitted);
         }
+        // If a member has not registered its feature level, the leader asks for it, and the rejection becomes `Busy`.
         let rejection = self.state.registrations.collect_registrations(&mut self.cx, rejection);
         self.cx.reject_request(id, rejection);
     }
@@ -206,7 +213,7 @@ impl Core<'_> {
             return;
         }
         let id = self.state.proposals.register_forwarded(from, call);
-        // Only a member can vouch for a caller.
+        // Only a member may forward the proposals of its clients.
         let authorization = if Rank::of(&self.cx, Caller::Node(from)) < Rank::Member {
             self.cx.emit_event(Event::MessageDenied { from });
             Err(self.cx.not_leader_rejection())
@@ -254,6 +261,7 @@ impl Core<'_> {
         if !has_slot {
             return Err(Rejection::Busy);
         }
+        // A new cluster first activates a version of the state machine.
         if proposal.command().is_some() && !self.state.binary_versions.may_append_commands(&self.cx) {
             return Err(Rejection::Busy);
         }
@@ -296,7 +304,7 @@ impl Core<'_> {
         let grows_state = proposal.command().is_some_and(|command| self.host.grows(command));
         let admission = self.admit_proposal(proposal);
         let rejection = if grows_state || is_too_long {
-            // A *rival* is a voter that would lead better. This leader is about to resign in its favor, so the client should retry.
+            // A *rival* is a voter that would lead better. This leader may soon resign in its favor, so the client should retry.
             let is_handing_over = self.state.leadership.has_rival() || self.is_handing_over_with_full_store();
             if is_handing_over { Rejection::HandingOver } else { Rejection::DiskFull }
         } else if let Err(rejection) = admission {

@@ -2,7 +2,7 @@
 //!
 //! A *move* copies one replica to a node that does not have it. A node's *share* is its part of all replicas by weight,
 //! and its *quota* is the share rounded down or up. In the [`PlacementTable`], a *row* is a partition, and a *slot* is
-//! one of its replicas.
+//! one of its replicas. A slot holds the index of a node, not its ID. A *recipient* is a node that takes new replicas.
 
 use serde::{Deserialize, Serialize};
 
@@ -105,7 +105,8 @@ impl InitialBalance {
 /// their nodes might not be above their quotas.
 pub(super) fn outstanding_moves(table: &PlacementTable<'_>, quotas: &Quotas) -> u64 {
     let vacancy_count = to_u64(table.slots.iter().filter(|node| **node == NO_NODE).count());
-    if !table.tentative_drops.is_empty() {
+    let had_choice_of_drops = !table.tentative_drops.is_empty();
+    if had_choice_of_drops {
         return vacancy_count;
     }
     let excess_by_node =
@@ -147,8 +148,7 @@ impl Certificate {
     }
 }
 
-/// Returns the highest load, in millionths of the node's share, among the nodes that take replicas. It is 0 if none of
-/// them has any load.
+/// Returns the highest load of any recipient, in millionths of its share. It is 0 if no recipient has any load.
 fn highest_load_in_millionths(table: &PlacementTable<'_>, load_by_node: &[u64]) -> u64 {
     let load_of = |node_index: u32| u128::from(load_by_node[to_usize(node_index)]);
     let weight_of = |node_index: u32| u128::from(table.node(node_index).weight);
@@ -178,11 +178,11 @@ fn unsatisfied_constraints(table: &PlacementTable<'_>, quotas: &Quotas) -> Vec<U
         if row.rack_cap >= row.slot_count() {
             continue;
         }
-        for (position, node) in slots.iter().enumerate() {
-            if *node == NO_NODE {
+        for (position, &node_index) in slots.iter().enumerate() {
+            if node_index == NO_NODE {
                 continue;
             }
-            let rack = table.rack_of(*node);
+            let rack = table.rack_of(node_index);
             let replicas = table.count_in_rack(slots, rack);
             let allowed = table.rack_cap_for(row, rack);
             // Report each rack once.
@@ -190,16 +190,16 @@ fn unsatisfied_constraints(table: &PlacementTable<'_>, quotas: &Quotas) -> Vec<U
             if replicas > allowed && is_first_in_rack {
                 unsatisfied.push(Unsatisfied::Rack {
                     partition,
-                    node: table.node(*node).id,
+                    node: table.node(node_index).id,
                     replicas,
                     allowed,
                 });
             }
         }
     }
-    for (node, node_info) in table.nodes.iter().enumerate() {
-        let replicas = table.load[node];
-        let share = quotas.share_ceil[node];
+    for (node_index, node_info) in table.nodes.iter().enumerate() {
+        let replicas = table.load[node_index];
+        let share = quotas.share_ceil[node_index];
         if replicas > share {
             unsatisfied.push(Unsatisfied::Balance { node: node_info.id, replicas, share });
         }

@@ -32,7 +32,7 @@ pub(super) struct Leader {
     /// All replicas proposed as in sync since the partition epoch last changed. Any of those proposals may still be
     /// accepted.
     pub(super) proposed_replicas: BTreeSet<NodeId>,
-    /// Latest proposal while its outcome is unknown.
+    /// The latest ISR change that was proposed to the controller, while its outcome is unknown.
     pub(super) proposal: Option<PendingProposal>,
     /// Writes that wait for their acknowledgment, in the order of their records.
     pub(super) pending_writes: VecDeque<PendingWrite>,
@@ -118,10 +118,11 @@ pub(super) struct Joiner {
 
 impl Joiner {
     pub(super) fn new(now: Instant, fetch: &Fetch, leader_log_end: Offset) -> Joiner {
-        let next_needed = ReportedOffset::updated(None, now, fetch.at, leader_log_end);
+        let fetch_offset = fetch.at;
+        let next_needed = ReportedOffset::updated(None, now, fetch_offset, leader_log_end);
         Joiner {
             session: fetch.session,
-            fetch_offset: fetch.at,
+            fetch_offset,
             next_needed,
             last_round_duration: None,
             awaited_until: None,
@@ -129,6 +130,8 @@ impl Joiner {
     }
 
     /// Records a fetch, and decides at the end of each round whether commits wait for this follower.
+    ///
+    /// `lag_max` is the time for which a follower may lag before it is removed from the ISR.
     pub(super) fn on_fetch(
         &mut self,
         now: Instant,
@@ -149,13 +152,13 @@ impl Joiner {
             return;
         }
         let round_duration = now.saturating_since(previous.round_started_at);
-        let has_stopped_gaining =
+        let have_rounds_stopped_shrinking =
             self.last_round_duration.is_some_and(|last_duration| last_duration <= round_duration);
         self.last_round_duration = Some(round_duration);
         // The deadline is `lag_max` after the start of the round that has just ended, so that round and the next must fit in it.
         let is_fast_enough = round_duration < lag_max / 2;
         let is_awaited = self.awaited_until.is_some();
-        if is_fast_enough && (has_stopped_gaining || is_awaited) {
+        if is_fast_enough && (have_rounds_stopped_shrinking || is_awaited) {
             self.awaited_until = Some(previous.round_started_at + lag_max);
         }
     }

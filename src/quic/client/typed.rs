@@ -186,7 +186,7 @@ impl Client {
         let deadline = Instant::now() + self.request_timeout();
         loop {
             self.fail_if_reached(Stage::Stopping).await?;
-            // The node may hold the request until it has applied an index.
+            // An `AwaitApplied` request waits in the node until the index is applied.
             let is_long_poll = true;
             let sender = self.shared.sender();
             let pending_reply = local_node.request(sender, make_request(), deadline, is_long_poll);
@@ -269,7 +269,7 @@ impl<T: Messages> TypedClient<'_, T> {
             let describe_problem = |problem: &str| {
                 format!("the command was applied at index {}, but its answer {problem}", position.index)
             };
-            // The arms that do not return are those in which the command has to wait for a later version.
+            // The arms that do not return are those in which the command needs a later version of the state machine.
             let (needed_version, active_version) = match decode_command_result(&encoded_result) {
                 Ok(CommandResult::Answer(answer)) => return Ok((position.index, answer)),
                 Ok(CommandResult::TooEarly(active_version)) => (T::needed_version(command), active_version),
@@ -368,7 +368,7 @@ impl<T: Messages> TypedClient<'_, T> {
     ) -> Result<T::Reply, ClientError> {
         match self.send_query(query, QueryMode::Now, send).await? {
             Some(reply) => Ok(reply),
-            // Only a watch may be answered with `Waits`.
+            // The node has answered that the query still waits, which only a watch may do.
             None => Err(ClientError::unexpected(&QueryResult::<()>::Waits)),
         }
     }
@@ -406,13 +406,15 @@ impl<T: Messages> TypedClient<'_, T> {
                     "the cluster has only the key-value store so far; upgrade all nodes".to_owned(),
                 ))
             }
+            // No node sends `Nothing`, nor `Plain` for a query with a mode.
             Ok(QueryResult::Nothing | QueryResult::Plain(_)) => Err(ClientError::unexpected(&answer)),
             Err(error) => Err(encoding_error("the reply cannot be decoded", &error)),
         }
     }
 }
 
-/// Returns the error for a value that does not survive a round trip through bincode.
+/// Returns the error for a value that does not survive a round trip through bincode. [`ClientError::Answer`] covers commands
+/// and queries, too.
 fn encoding_error(problem: &str, reason: &impl core::fmt::Display) -> ClientError {
     ClientError::Answer(format!(
         "{problem}: {reason}; client and nodes need the same types, without `skip_serializing_if`, `flatten`, `tag`, \

@@ -97,7 +97,7 @@ impl Identity {
     }
 }
 
-/// Returns the DNS names for the certificate of a principal.
+/// Returns the DNS names for the certificate of a *principal*: a role with an optional name.
 pub(super) fn dns_names_of(principal: &Principal, cluster: &ClusterName) -> Vec<String> {
     let mut names = vec![format!("{principal}.{cluster}.{TOP_LEVEL_DOMAIN}")];
     if matches!(principal.role(), Caller::Node(_)) {
@@ -115,8 +115,8 @@ pub(in crate::quic) fn holder_of(certificate: &CertificateDer<'_>) -> Result<Hol
         .map_err(|error| IdentityError::Unreadable(error.to_string()))?;
     let mut candidates: Vec<ParsedDnsName> =
         end_entity.valid_dns_names().filter_map(parse_dns_name).collect();
-    // DNS names are converted to lower case only as a fallback: earlier releases ignore most of those in upper case, and
-    // must arrive at the same holder.
+    // Earlier releases ignore most DNS names that contain upper case, and all releases must find the same holder. So such names
+    // are converted to lower case only if the certificate has no other principal.
     if candidates.is_empty() {
         let lowercase_names = end_entity.valid_dns_names().map(str::to_ascii_lowercase);
         candidates.extend(lowercase_names.filter_map(|name| parse_dns_name(&name)));

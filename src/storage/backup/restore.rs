@@ -1,4 +1,9 @@
 //! Restores a backup into an empty store.
+//!
+//! A backup begins with its *head*, which has the Raft state of the source node. Frames with *parts* of the partition logs and
+//! of the database follow. A restore ends with a [`ForcedRecovery`], which makes the node the *survivor*: the only voter.
+//!
+//! The backup of a cluster may lack records. Each such range is a [`Gap`], and [`Copies`] lists the incomplete partitions.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -35,7 +40,7 @@ pub struct Backup<R> {
     wall_clock: WallSeconds,
     /// The database into which a state on disk is restored.
     database: Option<DatabaseHandle>,
-    /// The name and the supported versions of the database's state machine, which the restore has yet to check against the backup.
+    /// The *rules* (name and supported versions) of the database's state machine, yet to be checked against the backup.
     ///
     /// `None` without a database, and after [`Backup::for_machine`], whose state machine has loaded the backup.
     unchecked_rules: Option<Rules>,
@@ -243,8 +248,14 @@ impl<R: Read> Backup<R> {
 
     /// Returns the durable state in the head of the backup, which has no partition logs.
     fn durable(&self) -> Durable {
-        let Head { snapshot, entries, hard_state, standing, .. } = self.head.clone();
-        Durable { standing, snapshot: Some(snapshot), entries, hard_state, ..Durable::default() }
+        let Head { snapshot, entries, hard_state, standing: formation_state, .. } = self.head.clone();
+        Durable {
+            standing: formation_state,
+            snapshot: Some(snapshot),
+            entries,
+            hard_state,
+            ..Durable::default()
+        }
     }
 
     /// Returns the restored node's record of how it bootstrapped or joined its cluster.
@@ -295,7 +306,7 @@ impl<R: Read> Backup<R> {
             storage.save(snapshot)?;
         }
         let formation_state = self.formation_state()?;
-        // The parts have used the write IDs from 1 to their count.
+        // The parts of the logs have used the write IDs from 1 to their count.
         let id = WriteId::new(logs.part_count + 1);
         storage.write(&WriteBatch { id, standing: Some(formation_state), ..batch })?;
         Ok(Contents {
@@ -321,6 +332,7 @@ impl<R: Read> Backup<R> {
                     write_batch(&batch)?;
                 }
                 (BackupFrame::Database(part), _) => import_database_part(&part)?,
+                // This frame lists the topics that were copied, and the records that could not be.
                 (BackupFrame::Copied(copied_topics, gaps), Some(metadata)) => {
                     logs.gaps = gaps;
                     logs.copies = Some(logs.describe_copies(&self.owner, metadata, &copied_topics));
@@ -389,7 +401,7 @@ impl RestoredLogs {
 
     /// Updates the end of the log that a change belongs to, and fails unless the change continues that log.
     ///
-    /// A store would accept a log with a gap, and then refuse to open.
+    /// A store would accept records that are not consecutive, and then refuse to open.
     fn advance_log_end(&mut self, change: &Change) -> Result<(), BackupError> {
         let partition = change.partition;
         let discontinuity_error =
@@ -397,6 +409,7 @@ impl RestoredLogs {
         let old_end = self.log_ends.remove(&partition);
         let new_end = match (&change.what, old_end) {
             (What::Remove, _) => return Ok(()),
+            // The log becomes empty, and begins at this offset.
             (What::Restart(start), _) => *start,
             (What::Append(record_batch), Some(end))
                 if record_batch.first == end && record_batch.count > 0 =>
@@ -406,7 +419,7 @@ impl RestoredLogs {
                 Offset::new(batch_end)
             }
             (What::Trim(start), Some(end)) if *start <= end => end,
-            (What::Committed(_), Some(end)) => end,
+            (What::Committed(_high_watermark), Some(end)) => end,
             (What::Append(_) | What::Trim(_) | What::Committed(_) | What::Truncate(_), _) => {
                 return Err(discontinuity_error());
             }

@@ -38,7 +38,7 @@ pub struct SweepConfig {
     pub nodes: Option<u64>,
     /// Kinds of faults to exclude.
     pub without: BTreeSet<FaultKind>,
-    /// If not empty, a seed is skipped unless its plan has at least one of these kinds of faults.
+    /// If not empty, a seed is skipped unless its fault plan has at least one of these kinds of faults.
     #[serde(default)]
     pub only: BTreeSet<FaultKind>,
     /// Whether to run only the seeds whose state machine keeps its state on disk.
@@ -113,7 +113,7 @@ pub struct Summary {
     /// How often each rule was checked, and the exemptions that have applied.
     #[serde(default)]
     pub tally: Tally,
-    /// Kinds of faults in any of the plans.
+    /// Kinds of faults that were planned for any run.
     pub planned: BTreeSet<FaultKind>,
     /// Whether the configuration filters the seeds or fixes the number of nodes. Such a sweep need not reach full
     /// coverage.
@@ -214,7 +214,7 @@ impl Summary {
     }
 }
 
-/// Runs a sweep. Calls `on_run` after every run, and stops if it returns `false`.
+/// Runs each seed that `config` selects. Calls `on_run` after every run, and stops if it returns `false`.
 pub fn sweep(config: &SweepConfig, on_run: impl Fn(&Scenario, &Report) -> bool + Sync) -> Summary {
     let is_selection = !config.only.is_empty() || config.only_on_disk || config.nodes.is_some();
     let summary = Mutex::new(Summary { is_selection, ignored: config.ignored.clone(), ..Summary::default() });

@@ -87,7 +87,7 @@ impl<C: DiskState> BusyDisk<C> {
         }
     }
 
-    /// Simulates a crash of the kind `crash_mode`, after the first `done_count` pending commands. Returns what was lost.
+    /// Simulates a crash after the first `done_count` pending commands. Returns what was lost.
     pub fn cut_after(&mut self, done_count: usize, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
         self.ended_process_count += 1;
         let pending_commands = core::mem::take(&mut self.pending_commands);
@@ -175,7 +175,7 @@ pub struct Loss {
 }
 
 impl Loss {
-    /// Returns `true` if the loss has the effect that distinguishes this kind of crash.
+    /// Returns `true` if the loss has the effect that distinguishes this crash mode from the others.
     ///
     /// Torn and reordered writes are observable only if some of the unsynced sectors are lost and others are not.
     #[must_use]
@@ -210,7 +210,7 @@ impl Fault {
         match self {
             Fault::FailedSync { .. } => {
                 disk_faults.fails_next_sync = is_on;
-                // Dropping pages is a property of the file system, which is the same on all nodes of a scenario.
+                // Dropping pages is a property of the file system, which all nodes share. Half of the scenarios have it.
                 disk_faults.drops_pages = scenario_seed.is_multiple_of(2);
             }
             Fault::FullDisk { .. } => disk_faults.is_full = is_on,

@@ -187,15 +187,16 @@ impl SimFolder {
         lock(&self.disk).pending_commands().iter().any(|change| matches!(change, Change(Operation::Name(_))))
     }
 
-    /// Simulates a crash of the kind `crash_mode`, after a random prefix of the pending changes. Returns what was lost.
+    /// Simulates a crash after a random prefix of the pending changes. Returns what was lost.
     ///
     /// Call it before the process is dropped, so that writes from its destructors do not reach the disk.
     pub fn cut(&self, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
-        let done_count = below(rng, self.pending() + 1);
+        let pending_count = self.pending();
+        let done_count = below(rng, pending_count + 1);
         self.cut_after(done_count, crash_mode, rng)
     }
 
-    /// Simulates a crash of the kind `crash_mode`, after the first `done_count` pending changes. Returns what was lost.
+    /// Simulates a crash after the first `done_count` pending changes. Returns what was lost.
     pub fn cut_after(&self, done_count: usize, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
         lock(&self.disk).cut_after(done_count, crash_mode, rng)
     }
@@ -249,8 +250,9 @@ impl SimFolder {
         lock(&self.disk).disk_faults = disk_faults;
     }
 
-    /// Damages a few stored bytes permanently, and returns how many. Each gets a flipped bit, or its sector becomes
-    /// unreadable.
+    /// Simulates bit rot at a few random bytes: each gets a flipped bit, or its sector becomes unreadable for good.
+    ///
+    /// Returns the number of attempts, including those that hit an empty file.
     pub fn rot(&self, rng: &mut Stream) -> u64 {
         let image = self.image();
         let file_ids: Vec<u64> = image.names.values().copied().collect();
@@ -262,8 +264,8 @@ impl SimFolder {
             let file_id = if hits_last_write {
                 last_write.file_id
             } else {
+                // `below` needs a positive bound, even for an empty folder, which has nothing to damage.
                 let file_index = below(rng, file_ids.len().max(1));
-                // An empty folder has nothing to damage.
                 let Some(&file_id) = file_ids.get(file_index) else { return 0 };
                 file_id
             };
@@ -271,7 +273,7 @@ impl SimFolder {
             if content.is_empty() {
                 continue;
             }
-            // The used part of a file is hit more often than the empty rest.
+            // The used part of a file, which is at least its first byte, is hit more often than the zeros after it.
             let last_nonzero_offset = (0..content.len()).rfind(|offset| content[*offset] != 0);
             let used_length = last_nonzero_offset.unwrap_or(0) + 1;
             let target_length = if rng.chance(3, 4) { used_length } else { content.len() };
@@ -316,8 +318,7 @@ impl SimFolder {
 
     /// Inverts [`CORRUPTED_BYTES`] bytes of a file, if it exists.
     ///
-    /// After an unsynced rename, this damages the file that has the name durably, which is the file that
-    /// [`content`](Self::content) reads.
+    /// After an unsynced rename, this damages the file that has the name durably, not the one that a process sees.
     pub(crate) fn corrupt(&self, name: &str, offset: usize) {
         lock(&self.disk).modify(|state| {
             if let Some(file_id) = state.durable_names.get(name).or(state.visible_names.get(name)).copied() {
@@ -356,6 +357,7 @@ impl SimFolder {
 
     /// Lets the files grow by only `free_bytes` from now on. `None` lifts the limit. Deleting a file frees space.
     pub(crate) fn limit_free_space(&self, free_bytes: Option<u64>) {
+        // A limit that does not fit into a `usize` is no limit.
         let free_bytes = free_bytes.and_then(|free_bytes| usize::try_from(free_bytes).ok());
         lock(&self.space).capacity =
             free_bytes.map(|free_bytes| lock(&self.disk).current().used_bytes() + free_bytes);
@@ -375,6 +377,7 @@ impl SimFolder {
         lock(&self.disk).current().visible_names.keys().rev().find_map(segment_number)
     }
 
+    /// Limits the bytes of the files and the block device together.
     pub(super) fn set_capacity(&self, bytes: usize) {
         lock(&self.space).capacity = Some(bytes);
     }
@@ -620,15 +623,16 @@ impl DiskState for FolderState {
     }
 
     fn lose_power(&mut self, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
-        // `CrashMode::Lost` drops everything that is not synced. Under the other kinds of power loss, some of it survives.
-        let may_lose_folder = !rng.chance(1, 2) || crash_mode == CrashMode::Lost;
-        let loses_folder = !self.is_folder_durable && may_lose_folder;
-        if loses_folder {
+        // The other kinds of power loss keep a random part of what is not synced.
+        let loses_all_unsynced = crash_mode == CrashMode::Lost;
+        let keeps_folder_by_chance = rng.chance(1, 2);
+        let keeps_folder = self.is_folder_durable || (keeps_folder_by_chance && !loses_all_unsynced);
+        if !keeps_folder {
             *self = FolderState { last_file_id: self.last_file_id, ..FolderState::default() };
             return Loss::default();
         }
         let kept_count =
-            if crash_mode == CrashMode::Lost { 0 } else { below(rng, self.unsynced_name_changes.len() + 1) };
+            if loses_all_unsynced { 0 } else { below(rng, self.unsynced_name_changes.len() + 1) };
         for change in &self.unsynced_name_changes[..kept_count] {
             apply_name_change(&mut self.durable_names, change);
         }
@@ -676,6 +680,7 @@ impl Folder for SimFolder {
         self.sync_or_fail(Operation::SyncNames, |_| None)
     }
 
+    /// Syncs the folder's own entry in its parent directory.
     fn sync_name(&self) -> io::Result<()> {
         self.sync_or_fail(Operation::SyncParent, |_| None)
     }
@@ -686,6 +691,7 @@ impl Folder for SimFolder {
         Some(lock(&self.space).free_bytes(disk.current()).map_or(u64::MAX, to_u64))
     }
 
+    /// Describes the folder in error messages.
     fn place(&self) -> String {
         "the simulated folder".to_owned()
     }

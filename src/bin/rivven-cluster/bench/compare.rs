@@ -3,9 +3,9 @@
 //! Each build has its own three nodes, and only one of the two clusters is under load at a time. The client is always
 //! that of this build.
 //!
-//! The speed of a host varies from minute to minute. Each turn therefore measures the two clusters back to back, and
-//! only throughputs from the same turn are compared. The order alternates between turns, so that a host that slows down
-//! affects both builds equally.
+//! The speed of a host varies from minute to minute. Each *row* of the report, a workload with a number of callers, is
+//! therefore measured in several *turns*. A turn measures the two clusters back to back, and only throughputs from the same
+//! turn are compared. The order alternates between turns, so that a host that slows down affects both builds equally.
 
 use std::fmt;
 use std::path::Path;
@@ -18,8 +18,8 @@ use super::report::{DiskLatency, Row};
 use crate::cluster::Cluster;
 use crate::output::Failure;
 
-/// Election timeouts for both builds. Their defaults may differ, and short timeouts cause spurious elections under
-/// load.
+/// YAML for [`Cluster::start`] that sets the same election timeouts for both builds. Their defaults may differ, and short
+/// timeouts cause spurious elections under load.
 const ELECTION_CONFIG: &str = "    election_timeout_min_ms: 500\n    election_timeout_max_ms: 1000\n";
 
 /// Output of a comparison as JSON.
@@ -33,7 +33,7 @@ struct Comparison {
     disk: DiskLatency,
 }
 
-/// Comparison of one operation with one number of callers.
+/// Comparison of one workload with one number of callers.
 #[derive(Debug, Serialize)]
 struct ComparedRow {
     /// Name of the workload, such as `produce/6`.

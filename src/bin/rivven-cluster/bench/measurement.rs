@@ -31,6 +31,7 @@ pub(super) struct Bench<'a> {
 }
 
 impl<'a> Bench<'a> {
+    /// Connects to the cluster, and writes the keys that the workloads use.
     pub(super) async fn start(cluster: &'a Cluster, options: &Options) -> Result<Bench<'a>, Failure> {
         let operator = cluster.client(Caller::Operator, CLIENT_TIMEOUT)?;
         let generator = connect_and_write_keys(cluster, options.connections, KEY_COUNT).await?;
@@ -63,6 +64,7 @@ impl<'a> Bench<'a> {
             snapshots: usage.snapshot_count,
             pause_ms: None,
             offered_ops_s: None,
+            // The comparison with a baseline needs other rows.
             against: None,
         };
         match phases.measurement {
@@ -92,11 +94,13 @@ pub(super) async fn measure_disk(cluster: &Cluster) -> Result<DiskLatency, Failu
     tokio::task::spawn_blocking(move || host::measure_disk(&directory, DISK_PROBE_DURATION)).await?
 }
 
-/// The resources that this process, which runs the callers, and all nodes have used.
+/// Resources that were used so far, or between two measurements.
 struct Usage {
+    /// CPU time of all nodes together.
     node_cpu_seconds: f64,
+    /// CPU time of this process, which runs the callers.
     client_cpu_seconds: f64,
-    /// Number of calls of `fdatasync`.
+    /// Number of calls of `fdatasync` on all nodes.
     sync_count: u64,
     snapshot_count: u64,
 }

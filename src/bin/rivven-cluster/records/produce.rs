@@ -101,13 +101,13 @@ impl ProduceOptions {
         match self.timeout_s.map(Duration::from_secs).or(self.connection.timeout) {
             Some(total_timeout) => {
                 let timeout = total_timeout.min(PRODUCER_TIMEOUT_MAX);
-
                 ProducerSettings { timeout, patience: total_timeout - timeout, ..base_settings }
             }
             None => ProducerSettings { patience: Duration::MAX, ..base_settings },
         }
     }
 
+    /// Returns the partitions that the writes may wait for, to explain a stall.
     fn needed_partitions<'a>(&'a self, manager: &'a Arc<PartitionManager>) -> NeededPartitions<'a> {
         NeededPartitions { manager, topic: &self.topic, only_partition: self.partition }
     }
@@ -141,7 +141,7 @@ struct ParsedLine {
     /// `None` if the producer chooses the partition.
     partition: Option<u32>,
     record: Record,
-    /// Set if the value of the record is an opaque batch.
+    /// Set if the value of the record is an *opaque batch*: a whole batch in a format that the cluster does not parse.
     opaque: Option<Opaque>,
 }
 
@@ -180,6 +180,7 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
                 last_progress_at = Instant::now();
             }
             read_result = lines.next(), if !has_input_ended && sends.len() < LINES_IN_FLIGHT_MAX => {
+                // A read error ends the input, too. It is reported after the sends in flight have completed.
                 let Ok(Some(line)) = read_result else {
                     has_input_ended = true;
                     read_error = read_result.err();

@@ -80,6 +80,7 @@ impl Part for HeartbeatTimer {
         self.send_soon();
     }
 
+    /// Sends a heartbeat if the command has changed or removed the metadata's record of this node.
     fn handle_metadata_applied(&mut self, cx: &mut Context, applied_command: &Ordered) {
         let own_id = cx.config.id;
         let changes_own_record =
@@ -94,7 +95,7 @@ impl Part for HeartbeatTimer {
         self.handle_raft_started(cx);
     }
 
-    /// Prepares the node to stop: asks the controller to let other replicas lead its partitions.
+    /// Begins a graceful shutdown: asks the controller to let other replicas lead the node's partitions.
     fn handle_leave(&mut self, _: &mut Context) {
         self.is_leaving = true;
         self.send_soon();
@@ -107,12 +108,13 @@ fn own_registration(cx: &Context) -> Option<Registration> {
     let node = cx.config.id;
     Some(Registration {
         node,
+        // The token identifies the node's disk.
         token: cx.own_listing().token,
         boot: cx.boot,
         address: cx.config.address.clone(),
         // The node epoch under which the metadata has this node, if it is registered.
         known: cx.metadata().node(node).map(|node_record| node_record.epoch),
-        // This names no earlier epoch as having ended in a clean shutdown.
+        // The node never claims that its previous epoch ended in a clean shutdown.
         ended: None,
         // A follower acknowledges only what is on its disk.
         is_durable: true,
@@ -124,6 +126,7 @@ fn own_registration(cx: &Context) -> Option<Registration> {
 
 /// Returns whether the controller has moved this node's partition leaderships, or no controller is available to do so.
 pub(in crate::node) fn has_left_partitions(cx: &Context) -> bool {
+    // Only an active node can lead partitions.
     let is_active =
         cx.metadata().node(cx.config.id).is_some_and(|node_record| node_record.state == NodeState::Active);
     let has_controller = cx.leader().is_some();

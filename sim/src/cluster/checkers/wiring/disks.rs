@@ -73,12 +73,12 @@ impl Checkers {
         self.damaged_nodes.insert(node);
     }
 
-    /// Records that the disk of `node` is short of space.
+    /// Records that the disk of `node` is short of space, so that a rebalance plan may skip it as a destination.
     pub(crate) fn on_out_of_space(&mut self, node: u64) {
         self.controller.unsuitable_nodes.insert(node);
     }
 
-    /// Notes that a fault has corrupted partition records on the disk of `node`.
+    /// Records that a fault has corrupted partition records on the disk of `node`.
     pub fn on_records_corrupted(&mut self, node: u64) {
         self.nodes_with_corrupt_records.insert(node);
     }
@@ -122,6 +122,7 @@ impl Checkers {
         if self.one_cluster.is_foreign(node) {
             return;
         }
+        // A sole voter leads before its term is durable, so it may use the same terms again after a restart.
         if self.latest_leader.node == node {
             self.cluster_time.forget_terms_after(durable.hard_state.term);
         }
@@ -133,7 +134,9 @@ impl Checkers {
         self.compaction.on_start(node);
         self.links.on_start(node);
         self.cluster_time.on_start(node);
-        self.vote_promises.on_start(node, durable.standing.cluster().is_some(), self.now);
+        let formation_state = &durable.standing;
+        let is_member = formation_state.cluster().is_some();
+        self.vote_promises.on_start(node, is_member, self.now);
         self.read_indexes.on_start(node);
         self.readiness.on_start(node);
         if self.has_sound_disk(node)
@@ -146,7 +149,7 @@ impl Checkers {
         }
         self.replayed_log.on_written(&durable.entries);
         self.check_durability(node, durable);
-        self.formation.record_state(node, &durable.standing);
+        self.formation.record_state(node, formation_state);
         let verdict = self.log_matching.on_start(node, durable);
         self.record_verdict(verdict);
         self.monotonicity.on_start(node);
