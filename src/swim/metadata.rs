@@ -135,24 +135,24 @@ impl Swim {
 
     /// Stores metadata that was fetched from its owner, and starts the next fetch.
     pub(super) fn handle_metadata(&mut self, fetch: Fetch, version: u32, bytes: Vec<u8>) {
-        let id = fetch.owner;
-        let Some(index) = self.table.find(id) else { return };
+        let owner = fetch.owner;
+        let Some(index) = self.table.find(owner) else { return };
         let record = self.table.record(index);
         let hash = hash_metadata(&bytes);
         let matches_record = record.metadata_version == version && record.metadata_hash == hash;
         let is_newer_than_cached =
-            record.boot == fetch.boot && version > self.metadata_cache.version(id, record.boot);
+            record.boot == fetch.boot && version > self.metadata_cache.version(owner, record.boot);
         if (matches_record || is_newer_than_cached) && bytes.len() <= METADATA_MAX {
             let cached = CachedMetadata { bytes, hash, boot: record.boot, version };
-            self.metadata_cache.by_member.insert(id, cached);
-            self.emit(Event::Updated(id));
+            self.metadata_cache.by_member.insert(owner, cached);
+            self.emit(Event::Updated(owner));
         }
         if matches_record {
-            self.metadata_cache.to_fetch.remove(&id);
+            self.metadata_cache.to_fetch.remove(&owner);
         } else if version <= record.metadata_version && record.epoch == fetch.epoch {
             // The record predates the fetch, so the owner's answer must match it or be newer. It is neither, so a
             // member that forwarded the record has altered it. An accusation makes the owner publish it again.
-            self.queue_accusation(id, record.epoch);
+            self.queue_accusation(owner, record.epoch);
         }
         self.fetch_metadata();
     }

@@ -166,30 +166,40 @@ impl ClusterState {
         Bytes::from(codec::encode(&self.metadata))
     }
 
-    /// Applies the log entry at `at`, and calls `execute` if it has a new command for the state machine.
-    pub fn apply(&mut self, at: Position, entry: &[u8], execute: impl FnOnce(&[u8]) -> Bytes) -> Applied {
-        self.apply_with_callback(at, entry, commands_only(execute))
+    /// Applies the log entry at `position`, and calls `execute` if it has a new command for the state machine.
+    pub fn apply(
+        &mut self,
+        position: Position,
+        entry: &[u8],
+        execute: impl FnOnce(&[u8]) -> Bytes,
+    ) -> Applied {
+        self.apply_with_callback(position, entry, commands_only(execute))
     }
 
-    /// Applies the log entry at `at` to both the cluster state and the state machine.
+    /// Applies the log entry at `position` to both the cluster state and the state machine.
     ///
     /// # Panics
     ///
     /// Panics if the state machine panics, or returns an [`ApplyError`](crate::state_machine::ApplyError).
-    pub fn apply_to(&mut self, at: Position, entry: &[u8], machine: &mut impl StateMachine) -> Applied {
-        self.apply_to_dyn(at, entry, machine)
+    pub fn apply_to(
+        &mut self,
+        position: Position,
+        entry: &[u8],
+        state_machine: &mut impl StateMachine,
+    ) -> Applied {
+        self.apply_to_dyn(position, entry, state_machine)
     }
 
     pub(crate) fn apply_to_dyn(
         &mut self,
-        at: Position,
+        position: Position,
         entry: &[u8],
-        machine: &mut dyn StateMachine,
+        state_machine: &mut dyn StateMachine,
     ) -> Applied {
         let version_before = self.version();
-        self.apply_with_callback(at, entry, |context, call| {
+        self.apply_with_callback(position, entry, |context, call| {
             let Some(effect) = Effect::of(&context, call, version_before) else { return Bytes::new() };
-            effect.perform(&context, machine).unwrap_or_else(|error| panic!("{error}"))
+            effect.perform(&context, state_machine).unwrap_or_else(|error| panic!("{error}"))
         })
     }
 
@@ -201,10 +211,10 @@ impl ClusterState {
         self.next_expiry().is_none_or(|expires_at| expires_at > time_after_entry)
     }
 
-    /// Applies the entry at `at`, and passes each resulting call of the state machine to `on_call`.
+    /// Applies the entry at `position`, and passes each resulting call of the state machine to `on_call`.
     pub(crate) fn apply_with_callback(
         &mut self,
-        at: Position,
+        position: Position,
         entry: &[u8],
         mut on_call: impl FnMut(Context, Call<'_>) -> Bytes,
     ) -> Applied {
@@ -215,7 +225,7 @@ impl ClusterState {
         let apply_metadata = |command: &Command| match unsupported_level_refusal(command, metadata, directory)
         {
             Some(refusal) => (Err(refusal), Vec::new()),
-            None => metadata.replay(at.index, command),
+            None => metadata.replay(position.index, command),
         };
         let mut replication_factor_change = None;
         let handle_call = |time: ClusterTime, call: Call<'_>| {
@@ -231,7 +241,8 @@ impl ClusterState {
                     }
                     ControlEntry::BeginLineage(id) => {
                         self.id.get_or_insert(*id);
-                        self.generation_info.get_or_insert_with(|| GenerationInfo::starting_at(at.index));
+                        self.generation_info
+                            .get_or_insert_with(|| GenerationInfo::starting_at(position.index));
                     }
                     ControlEntry::Coexisted(generation, members) => {
                         self.coexistence.record(*generation, members.iter().copied());
@@ -257,10 +268,13 @@ impl ClusterState {
                     | ControlEntry::Reserved11(_) => {}
                 }
             }
-            on_call(context_of_call(call, at.index, feature_level, version_of(rules.as_ref()), time), call)
+            on_call(
+                context_of_call(call, position.index, feature_level, version_of(rules.as_ref()), time),
+                call,
+            )
         };
         let applied =
-            self.sessions.apply_with_callback(feature_level, at, entry, handle_call, apply_metadata);
+            self.sessions.apply_with_callback(feature_level, position, entry, handle_call, apply_metadata);
         if let Some(change) = replication_factor_change {
             self.metadata.apply_factor_change(change);
         }
@@ -352,7 +366,7 @@ impl ClusterState {
         resume_index: LogIndex,
         survivor: NodeId,
         address: &PeerName,
-        machine: &mut dyn StateMachine,
+        state_machine: &mut dyn StateMachine,
     ) {
         self.enrollment.clear();
         self.directory.keep_only(survivor);
@@ -361,7 +375,7 @@ impl ClusterState {
         let active_version = self.version();
         let on_session_end = &mut |time: ClusterTime, call: Call<'_>| {
             if let Call::SessionEnded(session) = call {
-                machine.session_ended(
+                state_machine.session_ended(
                     &context_without_session(resume_index, feature_level, active_version, time),
                     session,
                 );
@@ -369,7 +383,12 @@ impl ClusterState {
             Bytes::new()
         };
         self.sessions.end_all(feature_level, on_session_end);
-        machine.recovered(&context_without_session(resume_index, feature_level, active_version, self.time()));
+        state_machine.recovered(&context_without_session(
+            resume_index,
+            feature_level,
+            active_version,
+            self.time(),
+        ));
     }
 
     /// Advances the cluster time to at least `time`. [`keep_only`](Self::keep_only) must follow.

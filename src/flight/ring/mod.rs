@@ -184,14 +184,14 @@ impl Ring {
         {
             self.has_received_chunk = true;
         }
-        let Input::SnapshotBuilt(state) = input else {
+        let Input::SnapshotBuilt(snapshot_state) = input else {
             self.push(&StoredStep::Input(now, Cow::Borrowed(input)));
             return;
         };
-        self.snapshots_held_by_node.push(state.clone());
+        self.snapshots_held_by_node.push(snapshot_state.clone());
         self.push(&StoredStep::Built(now));
         if let Some(newer) = &mut self.newer {
-            newer.built_snapshots.push(state.clone());
+            newer.built_snapshots.push(snapshot_state.clone());
         }
     }
 
@@ -411,13 +411,13 @@ impl Iterator for Steps {
         let (stored_step, encoded_bytes) = decoded.ok()?;
         self.offset += encoded_bytes;
         Some(match stored_step {
-            StoredStep::Input(now, input) => Step::Input(now, input.into_owned()),
-            StoredStep::Timeout(now) => Step::Timeout(now),
+            StoredStep::Input(at, input) => Step::Input(at, input.into_owned()),
+            StoredStep::Timeout(at) => Step::Timeout(at),
             StoredStep::Output(digest) => Step::Output(digest),
             StoredStep::Settled => Step::Settled,
             StoredStep::Said(said) => Step::Said(said),
-            StoredStep::Built(now) => {
-                Step::Input(now, Input::SnapshotBuilt(self.built_snapshots.next().unwrap_or_default()))
+            StoredStep::Built(at) => {
+                Step::Input(at, Input::SnapshotBuilt(self.built_snapshots.next().unwrap_or_default()))
             }
         })
     }

@@ -46,23 +46,23 @@ impl RetentionHistory {
     }
 
     /// Records that the metadata of a topic has changed on `node`.
-    pub(super) fn on_topic_change(&mut self, node: u64, id: TopicId) {
-        self.changed_topics.insert((node, id));
+    pub(super) fn on_topic_change(&mut self, node: u64, topic_id: TopicId) {
+        self.changed_topics.insert((node, topic_id));
     }
 
     /// Records the retentions that `node` knows, before its drops are checked.
     pub(super) fn record_changed_topics(&mut self, node: u64, metadata: &Metadata) {
-        for id in self.changed_topics_of(node) {
-            if let Some(topic) = metadata.topic(id) {
-                self.record_retention(id, topic.version, topic.spec.retention);
+        for topic_id in self.changed_topics_of(node) {
+            if let Some(topic) = metadata.topic(topic_id) {
+                self.record_retention(topic_id, topic.version, topic.spec.retention);
             }
         }
     }
 
     /// Records the retention of a topic in a version. A restarted node replays its log without reporting the changes,
     /// so [`Self::on_topic_change`] does not see every version.
-    pub(super) fn record_retention(&mut self, id: TopicId, version: u32, retention: Retention) {
-        self.retentions.entry(id).or_default().insert(version, retention);
+    pub(super) fn record_retention(&mut self, topic_id: TopicId, version: u32, retention: Retention) {
+        self.retentions.entry(topic_id).or_default().insert(version, retention);
     }
 
     /// Records the topic versions that `node` knows at the end of a step, after its drops were checked.
@@ -72,16 +72,16 @@ impl RetentionHistory {
             let known_versions = self.known_versions.range(all_topic_keys(node));
             self.versions_at_last_write.extend(known_versions.map(|(key, version)| (*key, *version)));
         }
-        for id in self.changed_topics_of(node) {
-            self.changed_topics.remove(&(node, id));
-            if let Some(topic) = metadata.topic(id) {
-                self.known_versions.insert((node, id), topic.version);
+        for topic_id in self.changed_topics_of(node) {
+            self.changed_topics.remove(&(node, topic_id));
+            if let Some(topic) = metadata.topic(topic_id) {
+                self.known_versions.insert((node, topic_id), topic.version);
             }
         }
     }
 
     fn changed_topics_of(&self, node: u64) -> Vec<TopicId> {
-        self.changed_topics.range(all_topic_keys(node)).map(|(_, id)| *id).collect()
+        self.changed_topics.range(all_topic_keys(node)).map(|(_, topic_id)| *topic_id).collect()
     }
 
     /// Checks whether a retention that `node` has recently known allows a drop that leaves `remaining_bytes`.
@@ -91,13 +91,13 @@ impl RetentionHistory {
     pub(super) fn allows_drop(
         &self,
         node: u64,
-        id: TopicId,
+        topic_id: TopicId,
         current_version: u32,
         remaining_bytes: u64,
         youngest_age: Option<Duration>,
     ) -> bool {
-        let Some(retentions) = self.retentions.get(&id) else { return false };
-        let oldest_version = match self.versions_at_last_write.get(&(node, id)) {
+        let Some(retentions) = self.retentions.get(&topic_id) else { return false };
+        let oldest_version = match self.versions_at_last_write.get(&(node, topic_id)) {
             Some(version) => current_version.min(*version),
             // Without a version from the last write, all earlier versions count.
             None => u32::MIN,

@@ -137,24 +137,24 @@ impl Plan<'_> {
     /// Cuts a node off in the middle of a fetch, for as long as the faults last.
     fn stall_fetch(&mut self) {
         let node = self.random_node();
-        let fetch_ms = 4500;
-        if self.shape.nodes >= 3 && fetch_ms < self.shape.faults_until {
-            self.provoke_fetch_at(node, fetch_ms);
-            self.add(fetch_ms, self.shape.faults_until, Fault::Isolation { node });
+        let fetch_at_ms = 4500;
+        if self.shape.nodes >= 3 && fetch_at_ms < self.shape.faults_until {
+            self.provoke_fetch_at(node, fetch_at_ms);
+            self.add(fetch_at_ms, self.shape.faults_until, Fault::Isolation { node });
         }
     }
 
-    /// Isolates a node until shortly before `fetch_ms`, so that it is probably fetching its state at that time.
-    fn provoke_fetch_at(&mut self, node: u64, fetch_ms: u64) {
+    /// Isolates a node until shortly before `fetch_at_ms`, so that it is probably fetching its state at that time.
+    fn provoke_fetch_at(&mut self, node: u64, fetch_at_ms: u64) {
         // The burst of commands falls into the isolation.
-        self.make_lagging_nodes_fetch(fetch_ms - 1500);
+        self.make_lagging_nodes_fetch(fetch_at_ms - 1500);
         // Small chunks prolong the fetch. A database that fills its disk is too large for them.
         if self.shape.on_disk.is_some_and(|on_disk| !on_disk.fills) {
             self.shape.snapshot_part_bytes = 100;
         }
         let isolation_ms = 2500;
-        let reconnect_ms = fetch_ms - self.rng.between(50, 500);
-        self.add(reconnect_ms - isolation_ms, reconnect_ms, Fault::Isolation { node });
+        let reconnect_at_ms = fetch_at_ms - self.rng.between(50, 500);
+        self.add(reconnect_at_ms - isolation_ms, reconnect_at_ms, Fault::Isolation { node });
     }
 
     /// Schedules a burst of commands, and compacts the log after each entry. A node that misses the burst must then fetch.
@@ -173,35 +173,35 @@ impl Plan<'_> {
     pub(super) fn lose_leader_during_fetch(&mut self, start_ms: u64) {
         let leader = 1;
         let fetching_node = self.shape.nodes / 2 + 1;
-        let followers_cut_ms = start_ms + 1500;
-        let reconnect_ms = start_ms + 4000;
-        let leader_lost_ms = start_ms + 5500;
+        let followers_isolated_at_ms = start_ms + 1500;
+        let reconnect_at_ms = start_ms + 4000;
+        let leader_lost_at_ms = start_ms + 5500;
         self.remove_node_losses();
         self.make_lagging_nodes_fetch(start_ms);
         self.shape.extend_fault_phase(2500);
         self.shape.snapshot_part_bytes = 16 * 1024;
         // Two transfers make node 1 the leader, and no priorities take the leadership away again.
         self.shape.has_priorities = false;
-        for transfer_ms in [start_ms - 1500, start_ms - 500] {
-            self.add(transfer_ms, transfer_ms + 900, Fault::HandOver { node: leader });
+        for transfer_at_ms in [start_ms - 1500, start_ms - 500] {
+            self.add(transfer_at_ms, transfer_at_ms + 900, Fault::HandOver { node: leader });
         }
-        self.add(start_ms + 500, reconnect_ms, Fault::Isolation { node: fetching_node });
+        self.add(start_ms + 500, reconnect_at_ms, Fault::Isolation { node: fetching_node });
         // Losing a message at each of its first steps delays the fetch until the leader is lost.
         for step in 0..3 {
             let targeted_fault =
                 Fault::Strike { transition: Transition::Fetch, step, victim: Victim::Message };
-            self.add(reconnect_ms, leader_lost_ms, targeted_fault);
+            self.add(reconnect_at_ms, leader_lost_at_ms, targeted_fault);
         }
         // These followers stop hearing from the leader first, so that their last acknowledgements still reach it.
         for node in fetching_node + 1..=self.shape.nodes {
-            self.add(followers_cut_ms, leader_lost_ms, Fault::OneWay { from: leader, to: node });
-            self.add(followers_cut_ms + 100, leader_lost_ms, Fault::Isolation { node });
+            self.add(followers_isolated_at_ms, leader_lost_at_ms, Fault::OneWay { from: leader, to: node });
+            self.add(followers_isolated_at_ms + 100, leader_lost_at_ms, Fault::Isolation { node });
         }
         for node in leader..fetching_node {
             // `Restart` keeps the node down until the fault ends. Its kill may wait for a write, so the node is
             // isolated, too.
-            self.add(leader_lost_ms, leader_lost_ms + 1000, Fault::Isolation { node });
-            self.add(leader_lost_ms, self.shape.quorum_until, Fault::Restart { node });
+            self.add(leader_lost_at_ms, leader_lost_at_ms + 1000, Fault::Isolation { node });
+            self.add(leader_lost_at_ms, self.shape.quorum_until, Fault::Restart { node });
         }
     }
 }

@@ -126,13 +126,13 @@ impl SessionDriver<'_> {
     /// Joins the group, and feeds its state machine with inputs and timeouts until the session ends.
     async fn drive(&mut self) -> Result<(), GroupFailure> {
         let shared = self.shared;
-        let positions = &shared.positions;
-        let client = positions.unprefixed_client();
-        let read_partition_count = || positions.manager.partitions(&positions.topic);
+        let group_positions = &shared.positions;
+        let client = group_positions.unprefixed_client();
+        let read_partition_count = || group_positions.manager.partitions(&group_positions.topic);
         let mut partition_count = read_partition_count()?;
         let mut next_input = None;
         let mut is_being_evicted = false;
-        let keys = positions.keys.clone();
+        let keys = group_positions.keys.clone();
         let session_id = self.lease.session().id();
         let group =
             Group::join(keys, session_id, shared.options.settings.clone(), partition_count, client.now());
@@ -145,7 +145,7 @@ impl SessionDriver<'_> {
                 let eviction_deadline = if is_being_evicted { None } else { shared.eviction_deadline(state) };
                 let group = joined_group(state);
                 if eviction_deadline.is_some_and(|deadline| deadline <= client.now()) {
-                    warn_of_idle_application(&positions.topic);
+                    warn_of_idle_application(&group_positions.topic);
                     is_being_evicted = true;
                     group.handle(client.now(), GroupInput::Leave);
                 }

@@ -90,7 +90,7 @@ impl Model {
     }
 
     /// Derives the state after an entry, and checks the library's result if that is a command about topics.
-    pub(super) fn on_commit(&mut self, entry: Entry, replayed: &Replayed<'_>) -> Verdict {
+    pub(super) fn on_commit(&mut self, entry: Entry, derived: &Replayed<'_>) -> Verdict {
         let index = entry.at.index;
         if index <= self.last_read_index {
             return Ok(());
@@ -110,37 +110,37 @@ impl Model {
                 Arc::make_mut(join_tokens).apply(self.cluster_time, change);
             }
         }
-        let Some(cluster_state) = replayed.cluster_state else { return Ok(()) };
+        let Some(cluster_state) = derived.cluster_state else { return Ok(()) };
         let (mut state, verdict) = match self.states.last_key_value() {
             Some((previous_index, previous)) if previous_index.next() == index => {
-                previous.successor(entry, cluster_state, replayed.metadata_command)
+                previous.successor(entry, cluster_state, derived.metadata_command)
             }
-            Some(_) | None => (State::first(entry, cluster_state, replayed.metadata_command), Ok(())),
+            Some(_) | None => (State::first(entry, cluster_state, derived.metadata_command), Ok(())),
         };
         state.tokens.clone_from(&self.join_tokens);
-        state.copy_derived_parts(replayed.members, replayed.coordination);
+        state.copy_derived_parts(derived.members, derived.coordination);
         self.states.insert(index, state);
         verdict
     }
 
-    /// Records a claim whose call returned when the longest log ended at `last_index`.
-    pub(super) fn record_claim(&mut self, claim: Claim, last_index: LogIndex) {
-        self.claims.push(RecordedClaim { claim, last_index });
+    /// Records a claim whose call returned when the longest log ended at `highest_log_index`.
+    pub(super) fn record_claim(&mut self, claim: Claim, highest_log_index: LogIndex) {
+        self.claims.push(RecordedClaim { claim, last_index: highest_log_index });
     }
 
     /// Checks all claims at the end of a branch. A verdict is `None` if it depends on a state that the model lacks.
-    pub(super) fn check(&mut self, applied_commands: &StateMachineSafety) -> Vec<Option<Verdict>> {
+    pub(super) fn check(&mut self, safety_checker: &StateMachineSafety) -> Vec<Option<Verdict>> {
         // If a forced recovery has adopted the rows of the survivor's database, the ledger does not follow from the log.
-        if applied_commands.adopted_database.is_none() {
-            self.add_accounts(applied_commands);
+        if safety_checker.adopted_database.is_none() {
+            self.add_accounts(safety_checker);
         }
         self.claims.iter().map(|recorded| self.check_claim(&recorded.claim, recorded.last_index)).collect()
     }
 
     /// Replays the commands of the ledger application, and sets `State::accounts` at each index.
-    fn add_accounts(&mut self, applied_commands: &StateMachineSafety) {
+    fn add_accounts(&mut self, safety_checker: &StateMachineSafety) {
         let mut accounts = Arc::new(Accounts::new(self.program));
-        let mut commands = applied_commands.in_log_order().peekable();
+        let mut commands = safety_checker.in_log_order().peekable();
         for (index, state) in &mut self.states {
             while let Some(executed) = commands.next_if(|executed| executed.index <= *index) {
                 if let Some(command) = accounts.decode_command(executed) {
@@ -153,20 +153,20 @@ impl Model {
         }
     }
 
-    /// Checks a claim whose call returned when the longest log ended at `last_index`. Returns `None` if a state is missing.
-    fn check_claim(&self, claim: &Claim, last_index: LogIndex) -> Option<Verdict> {
+    /// Checks a claim whose call returned when the longest log ended at `highest_log_index`. Returns `None` if a state is missing.
+    fn check_claim(&self, claim: &Claim, highest_log_index: LogIndex) -> Option<Verdict> {
         let Claim { when, description, holds } = claim;
         let range_since = |start: LogIndex| {
             // `BIRTH` is the position of a cluster's initial snapshot, so the first entry follows it.
             let first_index = start.max(BIRTH.index.next());
-            first_index.min(last_index)..=last_index
+            first_index.min(highest_log_index)..=highest_log_index
         };
         // The indexes of the states that may explain the claim.
         let candidate_indexes = match *when {
-            When::At(index) if index > last_index => {
+            When::At(index) if index > highest_log_index => {
                 return Some(broken(
                     Rule::Model,
-                    format!("{description} for index {index}, but all logs end at {last_index}"),
+                    format!("{description} for index {index}, but all logs end at {highest_log_index}"),
                 ));
             }
             When::At(index) => index..=index,
