@@ -49,46 +49,47 @@ impl Raft {
         }
     }
 
-    fn step_heartbeat_response(&mut self, from: NodeId, message: Message) {
-        let is_first_since_heartbeat = self.record_heartbeat_response(from);
+    fn step_heartbeat_response(&mut self, follower: NodeId, message: Message) {
+        let is_first_since_heartbeat = self.record_heartbeat_response(follower);
         if message.term.value() == self.raw.raft.term {
-            self.clock.heartbeat_round.record_response(from.value());
+            self.clock.heartbeat_round.record_response(follower.value());
         }
         // Repeat an unanswered barrier once for each heartbeat, because it or its answer may have been lost.
-        if is_first_since_heartbeat && let Some(barrier_index) = self.append_barriers.get(&from).copied() {
-            let is_sent = self.send_empty_append(from, barrier_index.value());
+        if is_first_since_heartbeat && let Some(barrier_index) = self.append_barriers.get(&follower).copied()
+        {
+            let is_sent = self.send_empty_append(follower, barrier_index.value());
             if !is_sent {
-                self.append_barriers.remove(&from);
+                self.append_barriers.remove(&follower);
             }
         }
-        let state_to_restore = self.withhold_entries(from);
-        self.step_raft_rs(from, message);
+        let state_to_restore = self.withhold_entries(follower);
+        self.step_raft_rs(follower, message);
         if let Some(state) = state_to_restore {
-            self.restore_progress_state(from, state);
+            self.restore_progress_state(follower, state);
             if is_first_since_heartbeat {
-                self.query_log_end(from);
+                self.query_log_end(follower);
             }
         }
     }
 
-    fn step_append_accepted(&mut self, from: NodeId, accepted_index: LogIndex, message: Message) {
+    fn step_append_accepted(&mut self, follower: NodeId, accepted_index: LogIndex, message: Message) {
         if message.term.value() == self.raw.raft.term {
-            self.remove_answered_barrier(from, accepted_index);
+            self.remove_answered_barrier(follower, accepted_index);
         }
-        self.step_raft_rs(from, message);
-        self.resend_probe_if_lost(from, accepted_index);
+        self.step_raft_rs(follower, message);
+        self.resend_probe_if_lost(follower, accepted_index);
     }
 
     /// Drops an outdated rejection. At the first rejection of pipelined appends, sends a barrier after them.
-    fn step_append_rejected(&mut self, from: NodeId, rejected_index: LogIndex, message: Message) {
+    fn step_append_rejected(&mut self, follower: NodeId, rejected_index: LogIndex, message: Message) {
         if message.term.value() != self.raw.raft.term {
-            self.step_raft_rs(from, message);
+            self.step_raft_rs(follower, message);
             return;
         }
-        let had_barrier = self.append_barriers.contains_key(&from);
-        self.remove_answered_barrier(from, rejected_index);
+        let had_barrier = self.append_barriers.contains_key(&follower);
+        self.remove_answered_barrier(follower, rejected_index);
         // raft-rs restarts replication at a rejection that is beyond the match index while it pipelines appends.
-        if let Some(progress) = self.progress_mut(from)
+        if let Some(progress) = self.progress_mut(follower)
             && progress.state == ProgressState::Replicate
             && rejected_index.value() > progress.matched
         {
@@ -98,10 +99,10 @@ impl Raft {
             }
             let last_sent_index = progress.next_idx - 1;
             if rejected_index.value() < last_sent_index {
-                self.send_barrier(from, last_sent_index);
+                self.send_barrier(follower, last_sent_index);
             }
         }
-        self.step_raft_rs(from, message);
+        self.step_raft_rs(follower, message);
     }
 
     fn step_raft_rs(&mut self, from: NodeId, message: Message) {
@@ -109,10 +110,10 @@ impl Raft {
         let _ = self.raw.step(message.into_raft(from));
     }
 
-    fn send_barrier(&mut self, to: NodeId, last_sent_index: u64) {
-        let is_sent = self.send_empty_append(to, last_sent_index);
+    fn send_barrier(&mut self, follower: NodeId, last_sent_index: u64) {
+        let is_sent = self.send_empty_append(follower, last_sent_index);
         if is_sent {
-            self.append_barriers.insert(to, LogIndex::new(last_sent_index));
+            self.append_barriers.insert(follower, LogIndex::new(last_sent_index));
         }
     }
 
@@ -132,9 +133,9 @@ impl Raft {
     }
 
     /// Records a follower's response. Returns whether it is the first since the last periodic heartbeat.
-    fn record_heartbeat_response(&mut self, from: NodeId) -> bool {
+    fn record_heartbeat_response(&mut self, follower: NodeId) -> bool {
         let heartbeat_at = self.clock.last_heartbeat_at(&self.raw);
-        let previous_heartbeat_at = self.answered_heartbeat_at.insert(from, heartbeat_at);
+        let previous_heartbeat_at = self.answered_heartbeat_at.insert(follower, heartbeat_at);
         previous_heartbeat_at != Some(heartbeat_at)
     }
 
@@ -142,9 +143,9 @@ impl Raft {
     ///
     /// raft-rs sends no entries in the state `Snapshot`, so the follower is put into that state. Returns the state to
     /// restore afterwards, or `None` if nothing is withheld.
-    fn withhold_entries(&mut self, from: NodeId) -> Option<ProgressState> {
+    fn withhold_entries(&mut self, follower: NodeId) -> Option<ProgressState> {
         let first_index = self.raw.raft.raft_log.first_index();
-        let progress = self.progress_mut(from)?;
+        let progress = self.progress_mut(follower)?;
         let needs_snapshot = progress.next_idx < first_index;
         let awaits_response = progress.is_paused() && progress.state != ProgressState::Snapshot;
         if !awaits_response || needs_snapshot {
@@ -153,8 +154,8 @@ impl Raft {
         Some(mem::replace(&mut progress.state, ProgressState::Snapshot))
     }
 
-    fn restore_progress_state(&mut self, to: NodeId, state: ProgressState) {
-        if let Some(progress) = self.progress_mut(to) {
+    fn restore_progress_state(&mut self, follower: NodeId, state: ProgressState) {
+        if let Some(progress) = self.progress_mut(follower) {
             progress.state = state;
             // The heartbeat response has cleared `paused`, but a probing append is still unanswered.
             progress.paused = state == ProgressState::Probe;
@@ -162,16 +163,16 @@ impl Raft {
     }
 
     /// Sends an append without entries, which arrives after those in flight.
-    fn query_log_end(&mut self, to: NodeId) {
-        let Some(progress) = self.progress_mut(to) else { return };
+    fn query_log_end(&mut self, follower: NodeId) {
+        let Some(progress) = self.progress_mut(follower) else { return };
         let previous_index = progress.next_idx - 1;
-        self.send_empty_append(to, previous_index);
+        self.send_empty_append(follower, previous_index);
     }
 
     /// Sends an append without entries that follows `previous_index`.
     ///
     /// Returns `false` if this node is not the leader, or its log no longer has that entry.
-    fn send_empty_append(&mut self, to: NodeId, previous_index: u64) -> bool {
+    fn send_empty_append(&mut self, follower: NodeId, previous_index: u64) -> bool {
         let raft = &mut self.raw.raft;
         let Ok(previous_term) = raft.raft_log.term(previous_index) else { return false };
         // raft-rs reports term 0 for an index outside its log.
@@ -181,7 +182,7 @@ impl Raft {
         let mut message = eraftpb::Message::default();
         message.set_msg_type(MessageType::MsgAppend);
         message.from = raft.id;
-        message.to = to.value();
+        message.to = follower.value();
         message.term = raft.term;
         message.index = previous_index;
         message.log_term = previous_term;
@@ -191,13 +192,13 @@ impl Raft {
     }
 
     /// In the state `Probe`, sends the one append in flight again if the follower's log ends just before its entries.
-    fn resend_probe_if_lost(&mut self, to: NodeId, accepted_index: LogIndex) {
-        let Some(progress) = self.progress_mut(to) else { return };
+    fn resend_probe_if_lost(&mut self, follower: NodeId, accepted_index: LogIndex) {
+        let Some(progress) = self.progress_mut(follower) else { return };
         let is_lost =
             progress.state == ProgressState::Probe && progress.next_idx == accepted_index.value() + 1;
         if is_lost && progress.paused {
             progress.paused = false;
-            self.raw.raft.send_append(to.value());
+            self.raw.raft.send_append(follower.value());
         }
     }
 }

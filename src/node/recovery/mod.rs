@@ -126,8 +126,8 @@ impl Durable {
     /// Fails if the state is inconsistent or does not belong to a cluster member.
     #[doc(alias("force_recovery", "force_new_cluster"))]
     pub fn survive_at(&self, node: NodeId, wall_clock: WallSeconds) -> Result<ForcedRecovery, StartError> {
-        let new_id = None;
-        self.survive_from(node, node, wall_clock, Origin::Recovery, new_id)
+        let new_cluster_id = None;
+        self.survive_from(node, node, wall_clock, Origin::Recovery, new_cluster_id)
     }
 
     /// Plans a forced recovery like [`survive_at`](Durable::survive_at), which turns a copy of a node into an independent
@@ -145,21 +145,21 @@ impl Durable {
         wall_clock: WallSeconds,
         seed: Seed,
     ) -> Result<ForcedRecovery, StartError> {
-        let new_id = Some(random_cluster_id(seed));
-        self.survive_from(node, node, wall_clock, Origin::Restore, new_id)
+        let new_cluster_id = Some(random_cluster_id(seed));
+        self.survive_from(node, node, wall_clock, Origin::Restore, new_cluster_id)
     }
 
     /// Plans a forced recovery that makes `node` the only voter. This state was written by `source`, which differs from `node` if
     /// a backup of another member is restored.
     ///
-    /// `origin` says how the new generation came about. `new_id` is `Some` if the result is an independent cluster.
+    /// `origin` says how the new generation came about. `new_cluster_id` is `Some` if the result is an independent cluster.
     pub(crate) fn survive_from(
         &self,
         source: NodeId,
         node: NodeId,
         wall_clock: WallSeconds,
         origin: Origin,
-        new_id: Option<ClusterId>,
+        new_cluster_id: Option<ClusterId>,
     ) -> Result<ForcedRecovery, StartError> {
         let is_member = self.standing.cluster().is_some();
         if !is_member {
@@ -167,7 +167,7 @@ impl Durable {
         }
         self.check(source)?;
         let mut snapshot = self.snapshot.clone().ok_or(StartError::SnapshotMissing)?;
-        let boot = self.replacement_boot_id(node, &snapshot, wall_clock)?;
+        let new_boot_id = self.replacement_boot_id(node, &snapshot, wall_clock)?;
         let superseded = self.superseded();
         // If a later generation has stopped this node, the last entry is the mark that says so. It is dropped.
         let kept_count = if superseded.is_some() { self.entries.len() - 1 } else { self.entries.len() };
@@ -185,22 +185,22 @@ impl Durable {
         let resume_index =
             LogIndex::new(leap_past(last_position.index.next().value(), INDEXES_PER_SECOND_MAX));
         let known_members = old_membership.members().chain(old_membership.suspended().keys().copied());
-        let succession = RecoveryOptions {
+        let recovery_options = RecoveryOptions {
             origin,
-            new_id,
+            new_id: new_cluster_id,
             after: superseding_generation,
             members: known_members.collect(),
         };
-        let succession_mark = marks::encode(marks::SUCCESSION_PREFIX, &succession);
+        let options_mark = marks::encode(marks::SUCCESSION_PREFIX, &recovery_options);
         let resume_mark = marks::encode_resume_index(resume_index);
         let mut index = last_position.index;
-        for mark in [succession_mark, resume_mark] {
+        for mark in [options_mark, resume_mark] {
             index = index.next();
             entries.push(Entry::of_command(Position { index, term }, mark));
         }
         let batch = WriteBatch {
             id: WriteId::new(1),
-            boot,
+            boot: new_boot_id,
             snapshot: Some(snapshot),
             entries,
             hard_state: Some(HardState { term, vote: None, ..self.hard_state }),
@@ -230,7 +230,7 @@ impl Durable {
         }
         let cluster_state = replay(snapshot, &self.entries)?;
         let registered_boot =
-            cluster_state.metadata().node(node).map_or(BootId::default(), |record| record.boot);
+            cluster_state.metadata().node(node).map_or(BootId::default(), |node_record| node_record.boot);
         Ok(Some(BootId::new(leap(registered_boot.value(), wall_clock, STARTS_PER_SECOND))))
     }
 }
@@ -254,10 +254,10 @@ impl ForcedRecovery {
         let entries = &self.batch.entries;
         let mut cluster_state = replay(self.batch.snapshot.as_ref()?, entries).ok()?;
         let resume_index = marks::decode_resume_index(entries)?;
-        let succession = marks::combined_succession(entries)?;
+        let recovery_options = marks::combined_succession(entries)?;
         // The node draws the real nonce when it starts.
         let nonce = 0;
-        cluster_state.begin_generation(resume_index, node, &succession, nonce);
+        cluster_state.begin_generation(resume_index, node, &recovery_options, nonce);
         cluster_state.lineage()
     }
 
@@ -319,10 +319,10 @@ pub(super) fn complete(
     let mut cluster_state = restore_machine(&snapshot, machine)?;
     let database = cx.jobs.database.clone();
     let last_position = entries.last().map_or(snapshot.at, |entry| entry.at);
-    let last_unmarked_index = marks::last_unmarked_index(&entries).unwrap_or(snapshot.at.index);
+    let last_index_before_marks = marks::last_unmarked_index(&entries).unwrap_or(snapshot.at.index);
     if let Some(database) = &database
         && let Some(gap) =
-            database.begin_recovery(last_unmarked_index, resume_index).map_err(DatabaseError::from)?
+            database.begin_recovery(last_index_before_marks, resume_index).map_err(DatabaseError::from)?
     {
         return Err(DatabaseError::Gap(gap).into());
     }
@@ -335,10 +335,10 @@ pub(super) fn complete(
         }
     }
     adopt_copies(&mut cluster_state, &entries);
-    if let Some(succession) = marks::combined_succession(&entries) {
+    if let Some(recovery_options) = marks::combined_succession(&entries) {
         let random_bits = cx.seed.stream("generation", 0).draw();
         let nonce = saturating_u32(random_bits >> u32::BITS);
-        cluster_state.begin_generation(resume_index, own_id, &succession, nonce);
+        cluster_state.begin_generation(resume_index, own_id, &recovery_options, nonce);
     }
     let removal_result =
         catch_panic(|| cluster_state.keep_only(resume_index, own_id, &cx.config.address, machine));

@@ -129,14 +129,14 @@ fn movable_slots_of(table: &PlacementTable<'_>, nodes: &[u32]) -> Vec<BinaryHeap
     for (position, node) in nodes.iter().enumerate() {
         position_in_nodes[to_usize(*node)] = Some(position);
     }
-    let mut slot_lists: Vec<Vec<MovableSlot>> = vec![Vec::new(); nodes.len()];
+    let mut slots_by_position: Vec<Vec<MovableSlot>> = vec![Vec::new(); nodes.len()];
     for (row_index, row) in table.rows.iter().enumerate() {
         for (slot, &node) in row.slot_range().zip(table.slots_of(row)) {
             if node == NO_NODE {
                 continue;
             }
             let Some(position) = position_in_nodes[to_usize(node)] else { continue };
-            let node_slots = &mut slot_lists[position];
+            let node_slots = &mut slots_by_position[position];
             // Rows are sorted by topic.
             let rank_in_topic = match node_slots.last() {
                 Some(previous) if table.rows[previous.row_index].topic_index == row.topic_index => {
@@ -148,7 +148,7 @@ fn movable_slots_of(table: &PlacementTable<'_>, nodes: &[u32]) -> Vec<BinaryHeap
             node_slots.push(MovableSlot { rank_in_topic, tie_breaker, slot: Reverse(slot), row_index });
         }
     }
-    slot_lists.into_iter().map(BinaryHeap::from).collect()
+    slots_by_position.into_iter().map(BinaryHeap::from).collect()
 }
 
 /// Nodes below their quota, by rack.

@@ -108,11 +108,11 @@ impl RequestStream {
     /// Runs a task until the connection is closed or has no streams.
     pub(super) fn spawn_for_connection(&self, task: impl Future<Output = ()> + Send + 'static) {
         let connection = self.connection().clone();
-        let is_unused = self.inner.connection_state.unused_guard.signal.clone();
+        let unused_signal = self.inner.connection_state.unused_guard.signal.clone();
         spawn(async move {
             tokio::select! {
                 biased;
-                () = is_unused.raised() => {}
+                () = unused_signal.raised() => {}
                 _ = connection.closed() => {}
                 () = task => {}
             }

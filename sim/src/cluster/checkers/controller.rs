@@ -126,19 +126,20 @@ impl Controller {
 
     /// Checks that the controller has not appended a command too often while its earlier duplicates were not applied.
     fn check_repetition(&mut self, committed: &Ordered) -> Verdict {
-        let Ordered { at, command, .. } = committed;
+        let Ordered { at: position, command, .. } = committed;
         let is_from_controller = matches!(command, Command::UnfenceNode { .. } | Command::FinishPlan { .. })
             || matches!(command, Command::FenceNode { reason, .. } if *reason != FenceReason::Disk);
         if !is_from_controller {
             return Ok(());
         }
-        let Some(leader_applied_index) = self.applied_index_at_append(*at) else { return Ok(()) };
-        self.recent_commands.push_back(RecentCommand { at: *at, command: command.clone() });
+        let Some(leader_applied_index) = self.applied_index_at_append(*position) else { return Ok(()) };
+        self.recent_commands.push_back(RecentCommand { at: *position, command: command.clone() });
         if self.recent_commands.len() > RECENT_COMMANDS_MAX {
             self.recent_commands.pop_front();
         }
-        let was_unapplied =
-            |recent_at: Position| recent_at.term == at.term && recent_at.index > leader_applied_index;
+        let was_unapplied = |recent_position: Position| {
+            recent_position.term == position.term && recent_position.index > leader_applied_index
+        };
         let duplicate_count = self
             .recent_commands
             .iter()
@@ -154,20 +155,24 @@ impl Controller {
     }
 
     /// Returns the index that the leader had applied when it appended an entry, if that was observed.
-    fn applied_index_at_append(&self, at: Position) -> Option<LogIndex> {
+    fn applied_index_at_append(&self, position: Position) -> Option<LogIndex> {
         // One step can append several entries, and only its last index is recorded.
-        let ((term, _), applied_index) = self.applied_at_append.range((at.term, at.index)..).next()?;
-        (*term == at.term).then_some(*applied_index)
+        let ((term, _), applied_index) =
+            self.applied_at_append.range((position.term, position.index)..).next()?;
+        (*term == position.term).then_some(*applied_index)
     }
 
     /// Handles a command that replaces or cancels the reassignment of a partition, which may abandon transfers.
     ///
     /// The controller then backs off from all transfers between the same two nodes, so the plan may finish without the changes
     /// that need such a transfer.
-    fn on_transfers_ended(&mut self, id: PartitionId, metadata: &Metadata) {
-        for ReplicaTransfer { source, target } in self.transfers_in_progress.remove(&id).unwrap_or_default() {
-            let was_abandoned =
-                metadata.partition(id).is_some_and(|partition| !partition.replicas.contains(&target));
+    fn on_transfers_ended(&mut self, partition_id: PartitionId, metadata: &Metadata) {
+        for ReplicaTransfer { source, target } in
+            self.transfers_in_progress.remove(&partition_id).unwrap_or_default()
+        {
+            let was_abandoned = metadata
+                .partition(partition_id)
+                .is_some_and(|partition| !partition.replicas.contains(&target));
             if was_abandoned {
                 self.pending_changes.retain(|other_partition, change| {
                     let needs_same_transfer = leader_of(*other_partition, metadata) == source
@@ -225,15 +230,15 @@ impl Controller {
     /// Updates the transfers of the partitions that a command has changed.
     fn track_transfers(&mut self, deltas: &[Delta], metadata: &Metadata) {
         for delta in deltas {
-            let Delta::Partition(id) = delta else { continue };
-            let source = leader_of(*id, metadata);
-            let transfers = match metadata.partition(*id) {
+            let Delta::Partition(partition_id) = delta else { continue };
+            let source = leader_of(*partition_id, metadata);
+            let transfers = match metadata.partition(*partition_id) {
                 Some(partition) => {
                     partition.adding().map(|target| ReplicaTransfer { source, target }).collect()
                 }
                 None => Vec::new(),
             };
-            self.transfers_in_progress.insert(*id, transfers);
+            self.transfers_in_progress.insert(*partition_id, transfers);
         }
     }
 
@@ -270,18 +275,18 @@ fn isr_expansion(
     follower: NodeId,
     follower_node_epoch: NodeEpoch,
 ) -> Option<Alteration> {
-    let record = metadata.partition(partition)?;
-    if record.in_sync.contains(&follower) {
+    let partition_state = metadata.partition(partition)?;
+    if partition_state.in_sync.contains(&follower) {
         return None;
     }
-    let leader = record.leader?;
+    let leader = partition_state.leader?;
     let leader_node_epoch = metadata.node(leader)?.epoch;
     Some(Alteration {
         partition,
         leader,
         node_epoch: leader_node_epoch,
-        leader_epoch: record.leader_epoch,
-        epoch: record.epoch,
+        leader_epoch: partition_state.leader_epoch,
+        epoch: partition_state.epoch,
         in_sync: vec![(leader, leader_node_epoch), (follower, follower_node_epoch)],
         is_recovered: true,
         voids_earlier: false,
@@ -295,7 +300,9 @@ fn added_replicas(change: &Change) -> impl Iterator<Item = NodeId> {
 /// Checks that a change is still to be made, and that nothing is in its way.
 fn can_start(change: &Change, metadata: &Metadata) -> bool {
     let is_available = |node: &NodeId| {
-        metadata.node(*node).is_some_and(|record| record.state == NodeState::Active && !record.is_draining)
+        metadata
+            .node(*node)
+            .is_some_and(|node_record| node_record.state == NodeState::Active && !node_record.is_draining)
     };
     let Some(partition) = metadata.partition(change.partition) else { return false };
     let is_fully_replicated =
@@ -310,6 +317,6 @@ fn can_start(change: &Change, metadata: &Metadata) -> bool {
     !worsens_rack_spread
 }
 
-fn leader_of(id: PartitionId, metadata: &Metadata) -> Option<NodeId> {
-    metadata.partition(id)?.leader
+fn leader_of(partition_id: PartitionId, metadata: &Metadata) -> Option<NodeId> {
+    metadata.partition(partition_id)?.leader
 }

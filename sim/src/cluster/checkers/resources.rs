@@ -59,11 +59,11 @@ pub(super) fn check_outputs(node: u64, output_count: u64) -> Verdict {
 }
 
 /// Checks the work of one step of `node`.
-pub(super) fn check_effort(node: u64, effort: u64) -> Verdict {
-    if effort <= EFFORT_MAX {
+pub(super) fn check_effort(node: u64, effort_units: u64) -> Verdict {
+    if effort_units <= EFFORT_MAX {
         return Ok(());
     }
-    let duration = effort::UNIT * saturating_u32(effort);
+    let duration = effort::UNIT * saturating_u32(effort_units);
     broken(
         Rule::Resources,
         format!("one step of node {node} is work for {duration:?}, and stops its heartbeats"),
@@ -93,15 +93,15 @@ pub(super) fn check_directory(node: u64, usage: LogUsage) -> Verdict {
         directory_bytes,
         record_bytes,
         state_bytes,
-        snapshot_bytes,
+        snapshot_bytes: snapshot_threshold_bytes,
         segment_bytes,
         segments_per_snapshot,
     } = usage;
     // The Raft log grows until a snapshot is due, or to twice the state if that is larger.
-    let entry_bytes = snapshot_bytes.max(2 * state_bytes).next_multiple_of(segment_bytes);
+    let raft_log_bytes = snapshot_threshold_bytes.max(2 * state_bytes).next_multiple_of(segment_bytes);
     let unreclaimed_bytes = record_bytes + UNRECLAIMED_SEGMENTS * segment_bytes;
     // A simulated segment holds only a few writes, so up to half of it stays unused.
-    let filled_segment_bytes = 2 * (record_bytes + unreclaimed_bytes + entry_bytes);
+    let filled_segment_bytes = 2 * (record_bytes + unreclaimed_bytes + raft_log_bytes);
     let preallocated_segments =
         (segments_per_snapshot + PREALLOCATED_SEGMENTS_MARGIN).max(PREALLOCATED_SEGMENTS_MIN);
     let two_snapshots_bytes = 2 * state_bytes;

@@ -27,26 +27,29 @@ pub fn shrink(scenario: &Scenario, runs_max: u64, run: &dyn Fn(&Scenario) -> Rep
     Some(shrink_sequentially(scenario, violation, runs_max, &|scenario| violation_of(run(scenario), rule)))
 }
 
-/// Like [`shrink`], on `jobs` threads. `on_progress` receives each smaller scenario, and returns whether to continue.
+/// Like [`shrink`], on `thread_count` threads. `on_progress` receives each smaller scenario, and returns whether to continue.
 pub fn shrink_in_parallel(
     scenario: &Scenario,
     runs_max: u64,
-    jobs: usize,
+    thread_count: usize,
     run: &(dyn Fn(&Scenario) -> Report + Sync),
     on_progress: &dyn Fn(&Shrunk) -> bool,
 ) -> Option<Shrunk> {
     let violation = run(scenario).violation?;
     let rule = violation.rule;
-    let find_failures = |scenarios: &[Scenario]| {
+    let run_candidates = |candidates: &[Scenario]| {
         std::thread::scope(|scope| {
             let mut threads = Vec::new();
-            for candidate in scenarios {
+            for candidate in candidates {
                 threads.push(scope.spawn(move || violation_of(run(candidate), rule)));
             }
             threads.into_iter().map(|thread| thread.join().expect("a world contains its panics")).collect()
         })
     };
-    Some(Shrinker { runs_max, jobs, find_failures: &find_failures, on_progress }.shrink(scenario, violation))
+    Some(
+        Shrinker { runs_max, jobs: thread_count, find_failures: &run_candidates, on_progress }
+            .shrink(scenario, violation),
+    )
 }
 
 /// Returns the violation of a run and its simulated time, if it has violated `rule`.

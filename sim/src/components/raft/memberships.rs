@@ -95,13 +95,13 @@ pub(super) fn random_decoded_membership(rng: &mut Stream) -> DecodedMembership {
     let is_demoted = rng.chance(1, 3);
     let is_removed = rng.chance(1, 3);
     let is_suspended = rng.chance(1, 3);
-    let list_with = |contains_node_1: bool| if contains_node_1 { vec![1] } else { Vec::new() };
+    let node_1_if = |contains_node_1: bool| if contains_node_1 { vec![1] } else { Vec::new() };
     let encoded = json!({
-        "voters": Vec::from_iter((2..2 + other_voter_count).chain(list_with(is_voter))),
-        "outgoing": list_with(is_outgoing),
-        "learners": list_with(is_learner),
-        "learners_next": list_with(is_demoted),
-        "removed": list_with(is_removed),
+        "voters": Vec::from_iter((2..2 + other_voter_count).chain(node_1_if(is_voter))),
+        "outgoing": node_1_if(is_outgoing),
+        "learners": node_1_if(is_learner),
+        "learners_next": node_1_if(is_demoted),
+        "removed": node_1_if(is_removed),
         // A map from the node to the term of its suspension.
     "suspended": if is_suspended { json!({ "1": 1 }) } else { json!({}) },
     });

@@ -273,7 +273,7 @@ impl Link {
     /// Sends the waiting bytes that fit into the next [`SLOT_DURATION`].
     pub(super) fn fill_slot(&mut self, now: u64) -> FilledSlot {
         let mut departures = Vec::new();
-        let mut at = now;
+        let mut transmitted_until = now;
         let slot_end = now + SLOT_DURATION;
         self.prefers_snapshot = !self.prefers_snapshot;
         // The lanes are in the order of their priorities.
@@ -283,14 +283,16 @@ impl Link {
             lanes.sort_by_key(|(lane, _)| **lane == Lane::Records);
         }
         for (_, queue) in lanes {
-            while let Some(queued) = queue.pop_front_if(|queued| at + queued.remaining_time <= slot_end) {
-                at += queued.remaining_time;
-                departures.push(Departure { at, message: queued.message });
+            while let Some(queued) =
+                queue.pop_front_if(|queued| transmitted_until + queued.remaining_time <= slot_end)
+            {
+                transmitted_until += queued.remaining_time;
+                departures.push(Departure { at: transmitted_until, message: queued.message });
             }
             // A message that does not fit takes the rest of the slot.
             if let Some(queued) = queue.front_mut() {
-                queued.remaining_time -= slot_end - at;
-                at = slot_end;
+                queued.remaining_time -= slot_end - transmitted_until;
+                transmitted_until = slot_end;
                 break;
             }
         }
@@ -303,9 +305,9 @@ impl Link {
                 self.distinct_bytes = self.distinct_bytes.saturating_sub(to_u64(chunk.bytes));
             }
         }
-        self.busy_until = at;
+        self.busy_until = transmitted_until;
         self.is_slot_scheduled = self.lanes.values().any(|queue| !queue.is_empty());
-        FilledSlot { departures, next_slot_at: self.is_slot_scheduled.then_some(at) }
+        FilledSlot { departures, next_slot_at: self.is_slot_scheduled.then_some(transmitted_until) }
     }
 
     /// Removes the messages of [`Lane::Log`] that can leave by `deadline`, and returns them with their times.
@@ -314,10 +316,12 @@ impl Link {
     pub(super) fn flush(&mut self, deadline: u64) -> Vec<Departure> {
         let Some(queue) = self.lanes.get_mut(&Lane::Log) else { return Vec::new() };
         let mut departures = Vec::new();
-        let mut at = self.busy_until;
-        while let Some(queued) = queue.pop_front_if(|queued| at + queued.remaining_time <= deadline) {
-            at += queued.remaining_time;
-            departures.push(Departure { at, message: queued.message });
+        let mut transmitted_until = self.busy_until;
+        while let Some(queued) =
+            queue.pop_front_if(|queued| transmitted_until + queued.remaining_time <= deadline)
+        {
+            transmitted_until += queued.remaining_time;
+            departures.push(Departure { at: transmitted_until, message: queued.message });
         }
         departures
     }
