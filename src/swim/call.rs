@@ -51,16 +51,19 @@ impl Swim {
     /// Answers a question from another member immediately.
     pub(super) fn handle_question(&mut self, call_id: CallId, from: NodeId, question: Question) {
         // Only a ping may come with this member's own ID: it is how two processes detect that they share one.
-        let is_forged = from == self.config.id && question != Question::Ping;
+        let is_impersonation = from == self.config.id && question != Question::Ping;
         let exceeds_rate_limit = !self.rate_limit.try_spend(from, rate_limit_cost(&question));
-        if is_forged {
+        if is_impersonation {
             self.stats.forged += 1;
         }
         if exceeds_rate_limit {
             self.stats.flooding += 1;
         }
-        let answer =
-            if is_forged || exceeds_rate_limit { Answer::Refused } else { self.answer_to(from, question) };
+        let answer = if is_impersonation || exceeds_rate_limit {
+            Answer::Refused
+        } else {
+            self.answer_to(from, question)
+        };
         self.outputs.push(Output::Answer { call: call_id, answer });
     }
 

@@ -45,13 +45,21 @@ impl Runner {
     ///
     /// A lazy static may create a `HashMap`, which changes the hash keys of all later maps. With a seeded standard library,
     /// a cold run can therefore differ from all others. So this returns the second outcome, unless only the first run has failed.
-    pub(super) fn rerun_if_cold(&self, first_run: Outcome, run_again: impl FnOnce() -> Outcome) -> Outcome {
-        let has_hung = first_run.cause() == Some(&Cause::Watchdog);
+    pub(super) fn rerun_if_cold(
+        &self,
+        first_outcome: Outcome,
+        run_again: impl FnOnce() -> Outcome,
+    ) -> Outcome {
+        let has_hung = first_outcome.cause() == Some(&Cause::Watchdog);
         if !self.settings.has_seeded_std() || has_hung {
-            return first_run;
+            return first_outcome;
         }
-        let second_run = run_again();
-        if first_run.failure.is_some() && second_run.failure.is_none() { first_run } else { second_run }
+        let second_outcome = run_again();
+        if first_outcome.failure.is_some() && second_outcome.failure.is_none() {
+            first_outcome
+        } else {
+            second_outcome
+        }
     }
 
     fn run(&self, plan: Plan, fault_source: FaultSource, until_ms: u64) -> Outcome {

@@ -172,7 +172,7 @@ impl Proposal {
         if let Some(caller_info) = caller_info {
             caller_info.append_to(buffer);
         }
-        let record = match self {
+        let entry_content = match self {
             Proposal::Command(command) => Record::Command(time, command),
             Proposal::Once { ticket, command } => Record::Once(time, *ticket, command),
             Proposal::Open { lifetime } => {
@@ -182,7 +182,7 @@ impl Proposal {
             }
             Proposal::Metadata(command) => Record::Metadata(time, Cow::Borrowed(command)),
         };
-        codec::encode_shared(&record, buffer)
+        codec::encode_shared(&entry_content, buffer)
     }
 }
 

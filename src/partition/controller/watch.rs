@@ -107,12 +107,12 @@ impl Watch {
             // arrived late.
             return;
         }
-        let slot = if registered_process == Some(process) {
+        let sender_slot = if registered_process == Some(process) {
             &mut self.registered_sender
         } else {
             &mut self.claimant
         };
-        let steady_since = match slot {
+        let steady_since = match sender_slot {
             Some(previous)
                 if previous.process() == process
                     && now.saturating_since(previous.received_at) <= steady_gap_max =>
@@ -121,7 +121,7 @@ impl Watch {
             }
             Some(_) | None => now,
         };
-        *slot = Some(HeartbeatSender { heartbeat, received_at: now, steady_since });
+        *sender_slot = Some(HeartbeatSender { heartbeat, received_at: now, steady_since });
     }
 
     /// Updates the watch from the node's record in the metadata.

@@ -153,8 +153,8 @@ impl ClientSession {
     async fn try_release(&self, releasable: &Releasable) -> Result<(), ClientError> {
         match releasable {
             Releasable::Session => self.end().await,
-            Releasable::QueueEntry(place) => {
-                self.leave_queue(Place::clone(place), LeaveMode::Immediately).await?;
+            Releasable::QueueEntry(queue_entry) => {
+                self.leave_queue(Place::clone(queue_entry), LeaveMode::Immediately).await?;
                 Ok(())
             }
         }
@@ -289,30 +289,34 @@ impl ClientSession {
     }
 
     /// Removes a queue entry, as soon as no earlier command can recreate it. Returns whether the entry still existed.
-    pub(super) async fn leave_queue(&self, mut place: Place, mode: LeaveMode) -> Result<bool, ClientError> {
+    pub(super) async fn leave_queue(
+        &self,
+        mut queue_entry: Place,
+        mode: LeaveMode,
+    ) -> Result<bool, ClientError> {
         let waits_for_others = mode == LeaveMode::WaitForOthers;
         self.client.fail_if_reached(Stage::Stopping).await?;
-        let session = self.clone_for_release();
-        place.leave(&lock(&self.sequence_numbers));
+        let releasing_session = self.clone_for_release();
+        queue_entry.leave(&lock(&self.sequence_numbers));
         // `place.removal` returns the transaction that removes the entry, or `None` while an earlier command that could
         // recreate the entry is in flight.
         let removal = loop {
             let number_freed = self.number_freed.notified();
-            if let Some(transaction) = place.removal(&lock(&self.sequence_numbers)) {
+            if let Some(transaction) = queue_entry.removal(&lock(&self.sequence_numbers)) {
                 break transaction;
             }
             number_freed.await;
         };
-        let transacted = match session.transact_prefixed(&removal).await {
+        let transacted = match releasing_session.transact_prefixed(&removal).await {
             // The entry was deleted with the session.
             Err(ClientError::SessionExpired) => return Ok(false),
             result => result?,
         };
         // `removed` fails only if the entry was already gone.
-        let was_in_queue = place.removed(&transacted, waits_for_others).is_ok();
+        let was_in_queue = queue_entry.removed(&transacted, waits_for_others).is_ok();
         // Finish leaving. At a barrier, this can wait for the other participants.
         let wait_timeout = None;
-        match session.wait_for_turn(&mut place, wait_timeout).await {
+        match releasing_session.wait_for_turn(&mut queue_entry, wait_timeout).await {
             Err(ClientError::Closed) if waits_for_others => Err(ClientError::Unknown(
                 "the participant has left the barrier, but its client was closed before the others had"
                     .to_owned(),
@@ -327,18 +331,18 @@ impl ClientSession {
     /// participants.
     pub(super) async fn wait_for_turn(
         &self,
-        place: &mut Place,
+        queue_entry: &mut Place,
         wait_timeout: Option<Duration>,
     ) -> Result<(), ClientError> {
         // The timeout starts with the first watch.
         let mut wait_deadline = None;
         loop {
-            // `place` asks for a transaction or a query, or for neither once it may proceed.
-            let result = if let Some(transaction) = place.change() {
-                self.transact_prefixed(&transaction).await.map(|transacted| place.changed(&transacted))
-            } else if let Some(query) = place.query() {
+            // `queue_entry` asks for a transaction or a query, or for neither once it may proceed.
+            let result = if let Some(transaction) = queue_entry.change() {
+                self.transact_prefixed(&transaction).await.map(|transacted| queue_entry.changed(&transacted))
+            } else if let Some(query) = queue_entry.query() {
                 let on_answer = |response: &Answered| {
-                    let has_changes = place.answered(response.applied, &response.answer)?;
+                    let has_changes = queue_entry.answered(response.applied, &response.answer)?;
                     Ok(HandledAnswer { value: (), has_changes })
                 };
                 let run_query = self.client.query_or_watch_store(&query, on_answer);

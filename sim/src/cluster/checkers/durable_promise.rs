@@ -91,8 +91,8 @@ impl DurablePromise {
         Some(batch)
     }
 
-    /// Checks the state `found` that `node` started with.
-    pub fn on_start(&mut self, node: u64, found: &Durable) -> Verdict {
+    /// Checks the state `recovered` that `node` started with.
+    pub fn on_start(&mut self, node: u64, recovered: &Durable) -> Verdict {
         let disk = self.disks.entry(node).or_default();
         let mut with_in_flight = disk.durable.clone();
         if let Some(batch) = disk.in_flight.take() {
@@ -100,14 +100,14 @@ impl DurablePromise {
         }
         disk.snapshot_in_flight = None;
         disk.saved_snapshot = None;
-        let is_expected = *found == disk.durable || *found == with_in_flight;
-        let expected = core::mem::replace(&mut disk.durable, found.clone());
+        let is_expected = *recovered == disk.durable || *recovered == with_in_flight;
+        let without_in_flight = core::mem::replace(&mut disk.durable, recovered.clone());
         if is_expected {
             return Ok(());
         }
         let description = format!(
             "node {node} started on a disk that is neither what was durable nor that with the last batch: {}",
-            describe_difference(found, &expected, &with_in_flight),
+            describe_difference(recovered, &without_in_flight, &with_in_flight),
         );
         broken(Rule::DurablePromise, description)
     }

@@ -32,7 +32,9 @@ enum MemberStatus {
 
 impl Member {
     fn reads_any_partition(&self) -> bool {
-        self.readers.iter().any(|(number, assigned)| self.group.reads(*number, assigned.token))
+        self.readers
+            .iter()
+            .any(|(partition_number, assigned)| self.group.reads(*partition_number, assigned.token))
     }
 }
 
@@ -73,9 +75,9 @@ impl World {
     }
 
     pub(super) fn pause_member(&mut self, session: LogIndex) {
-        let end_millis = self.now_millis + self.rng.below(1000);
+        let pause_end_millis = self.now_millis + self.rng.below(1000);
         if let Some(member) = self.members.get_mut(&session) {
-            member.paused_until_millis = end_millis;
+            member.paused_until_millis = pause_end_millis;
         }
     }
 
@@ -139,11 +141,11 @@ impl World {
         }
         match event {
             Event::Input(input) => member.group.handle(now, input),
-            Event::Read { number, token } => {
-                if let Some(assigned) = member.readers.get_mut(&number)
+            Event::Read { number: partition_number, token } => {
+                if let Some(assigned) = member.readers.get_mut(&partition_number)
                     && assigned.token == token
                 {
-                    self.read_partition(session, number, token, &mut assigned.reader);
+                    self.read_partition(session, partition_number, token, &mut assigned.reader);
                 }
             }
             Event::Processed(records) => self.finish_processing(member, records),
@@ -180,21 +182,21 @@ impl World {
                     self.schedule(session, Event::Query(Query::Watch { range, after }))
                 }
                 GroupOutput::Transact(transaction) => self.schedule(session, Event::Transact(transaction)),
-                // In these three outputs, `number` is that of a partition.
-                GroupOutput::Start { number, token, position } => {
+                // In these three outputs, `partition_number` is that of a partition.
+                GroupOutput::Start { number: partition_number, token, position } => {
                     let reader = match position {
                         Some(committed_position) => Reader::resume(committed_position),
                         None => Reader::new(StartAt::Earliest),
                     };
-                    member.readers.insert(number, AssignedReader { token, reader });
-                    self.schedule(session, Event::Read { number, token });
+                    member.readers.insert(partition_number, AssignedReader { token, reader });
+                    self.schedule(session, Event::Read { number: partition_number, token });
                 }
-                GroupOutput::Continue(number) => {
-                    let token = member.readers[&number].token;
-                    self.schedule(session, Event::Read { number, token });
+                GroupOutput::Continue(partition_number) => {
+                    let token = member.readers[&partition_number].token;
+                    self.schedule(session, Event::Read { number: partition_number, token });
                 }
-                GroupOutput::Stop(number) => {
-                    member.readers.remove(&number);
+                GroupOutput::Stop(partition_number) => {
+                    member.readers.remove(&partition_number);
                 }
                 GroupOutput::Committed(_) => {
                     // If only a part of the taken records was committed, the application takes the rest again.

@@ -168,22 +168,22 @@ impl Fetcher {
         Ok(None)
     }
 
-    /// Prefetches the records between `last_batches` and the high watermark, as far as the flow-control window has space.
+    /// Prefetches the records between `fetched_batches` and the high watermark, as far as the flow-control window has space.
     pub(super) fn read_ahead(
         &mut self,
         target: &TargetPartition,
-        share: &MemoryShare,
+        memory_share: &MemoryShare,
         route: &Route,
-        last_batches: &[Batch],
+        fetched_batches: &[Batch],
         high_watermark: Offset,
     ) {
-        let Some(fetched_end_offset) = last_batches.last().map(Batch::end) else { return };
+        let Some(fetched_end_offset) = fetched_batches.last().map(Batch::end) else { return };
         if fetched_end_offset >= high_watermark {
             return;
         }
         let link = target.manager.exchanges().link(Direction::Read, &route.address);
         let window_bytes = link.window_bytes();
-        let range_size = RangeSize::estimate(last_batches, window_bytes);
+        let range_size = RangeSize::estimate(fetched_batches, window_bytes);
         let mut range_start = match self.prefetches.back() {
             Some(last_prefetch) => last_prefetch.range_end.max(fetched_end_offset),
             None => fetched_end_offset,
@@ -195,7 +195,7 @@ impl Fetcher {
             if is_window_full || !link.can_read_ahead() {
                 break;
             }
-            let Some(reservation) = share.try_reserve_prefetch(range_size.bytes) else { break };
+            let Some(reservation) = memory_share.try_reserve_prefetch(range_size.bytes) else { break };
             let range_end = range_start.plus(range_size.record_count).min(high_watermark);
             let request = begin_read(
                 target,
@@ -217,13 +217,14 @@ struct RangeSize {
 
 impl RangeSize {
     /// Sizes a range so that its answer, with headroom, fits one chunk of the window and the batch limit of one read.
-    fn estimate(last_batches: &[Batch], window_bytes: usize) -> RangeSize {
-        let total_bytes: usize = last_batches.iter().map(|batch| batch.records.len()).sum();
-        let total_records: u64 = last_batches.iter().map(|batch| u64::from(batch.count)).sum();
-        let mean_batch_bytes = total_bytes.div_ceil(last_batches.len()).max(1);
-        let mean_batch_records = total_records.div_ceil(to_u64(last_batches.len()));
-        let target_bytes = window_bytes / CHUNKS_PER_WINDOW / HEADROOM_FACTOR;
-        let batch_count = (target_bytes / mean_batch_bytes).clamp(1, BATCHES_PER_READ / HEADROOM_FACTOR);
+    fn estimate(fetched_batches: &[Batch], window_bytes: usize) -> RangeSize {
+        let total_bytes: usize = fetched_batches.iter().map(|batch| batch.records.len()).sum();
+        let total_records: u64 = fetched_batches.iter().map(|batch| u64::from(batch.count)).sum();
+        let mean_batch_bytes = total_bytes.div_ceil(fetched_batches.len()).max(1);
+        let mean_batch_records = total_records.div_ceil(to_u64(fetched_batches.len()));
+        let desired_range_bytes = window_bytes / CHUNKS_PER_WINDOW / HEADROOM_FACTOR;
+        let batch_count =
+            (desired_range_bytes / mean_batch_bytes).clamp(1, BATCHES_PER_READ / HEADROOM_FACTOR);
         RangeSize {
             bytes: batch_count * mean_batch_bytes,
             record_count: to_u64(batch_count) * mean_batch_records,

@@ -26,15 +26,16 @@ pub(super) async fn call(caller: &Caller) -> CallResult {
         actor.call(client.members_of_any_node()).await.ok()?
     };
     // A learner may not have started yet, so it is avoided if the run demands that each call succeeds.
-    let may_calls_fail = actor.shape().trial.is_none();
-    let candidates = listing.members.iter().filter(|member| may_calls_fail || member.part != Part::Learner);
+    let are_failures_allowed = actor.shape().trial.is_none();
+    let candidates =
+        listing.members.iter().filter(|member| are_failures_allowed || member.part != Part::Learner);
     let MemberStatus { node, address, .. } = actor.pick(candidates)?.clone();
     // The listing may be stale. A leader's has match indexes, which show the branch of the log that it belongs to.
-    let when = match listing.members.iter().filter_map(|member| member.matched).max() {
+    let model_window = match listing.members.iter().filter_map(|member| member.matched).max() {
         Some(match_index) => When::InBranchOf(match_index),
         None => When::ANY_SO_FAR,
     };
-    actor.claim(when, listing, |listing, state| Some(agrees_with_model(listing, state)));
+    actor.claim(model_window, listing, |listing, model_state| Some(agrees_with_model(listing, model_state)));
     if actor.injects_fault_one_in(12) {
         return transfer_leadership(caller, node).await;
     }
@@ -42,16 +43,16 @@ pub(super) async fn call(caller: &Caller) -> CallResult {
     call_node(caller, node, &address).await
 }
 
-fn agrees_with_model(listing: &Members, state: &State) -> bool {
+fn agrees_with_model(listing: &Members, model_state: &State) -> bool {
     let has_expected_role = |member: &MemberStatus| {
         let is_listed_as_voter = member.part != Part::Learner;
-        is_listed_as_voter == state.members.is_voter(member.node)
+        is_listed_as_voter == model_state.members.is_voter(member.node)
     };
     let listed_nodes: BTreeSet<NodeId> = listing.members.iter().map(|member| member.node).collect();
-    listed_nodes == state.members.members().collect()
-        && listing.is_joint == state.members.is_joint()
+    listed_nodes == model_state.members.members().collect()
+        && listing.is_joint == model_state.members.is_joint()
         && listing.members.iter().all(has_expected_role)
-        && listing.removed.iter().eq(state.members.removed())
+        && listing.removed.iter().eq(model_state.members.removed())
 }
 
 /// Transfers the leadership to `node`, or to a voter that the leader chooses.
@@ -106,16 +107,16 @@ async fn call_node(caller: &Caller, node: NodeId, address: &PeerName) -> CallRes
 /// Reads a few entries of a node's Raft log.
 async fn read_entries(caller: &Caller, needs: Needs, address: &PeerName) -> CallResult {
     let Caller { actor, client, .. } = caller;
-    let from = random_log_index(actor);
+    let first_index = random_log_index(actor);
     let entries_max = actor.pick([0, 1, 5])?;
-    let result = actor.call_needing(needs, client.entries(address, from, entries_max)).await;
+    let result = actor.call_needing(needs, client.entries(address, first_index, entries_max)).await;
     let entries = caller.check_privileged(result)?;
     let are_consecutive =
         entries.array_windows().all(|[previous, next]| previous.at.index.next() == next.at.index);
     actor.require(entries.len() <= to_usize(entries_max) && are_consecutive, &entries);
     for entry in entries {
-        actor.claim(When::At(entry.at.index), entry, move |entry, state| {
-            Some(from <= entry.at.index && state.entry == *entry)
+        actor.claim(When::At(entry.at.index), entry, move |entry, model_state| {
+            Some(first_index <= entry.at.index && model_state.entry == *entry)
         });
     }
     Some(())
@@ -138,8 +139,8 @@ async fn take_snapshot(caller: &Caller, needs: Needs, address: &PeerName) -> Cal
     };
     let snapshot_index = caller.check_privileged(result)?;
     // The snapshot includes only committed entries.
-    actor.claim(When::Since(snapshot_index), snapshot_index, |snapshot_index, state| {
-        Some(*snapshot_index <= state.entry.at.index)
+    actor.claim(When::Since(snapshot_index), snapshot_index, |snapshot_index, model_state| {
+        Some(*snapshot_index <= model_state.entry.at.index)
     });
     Some(())
 }
