@@ -155,7 +155,7 @@ struct SessionState {
 #[derive(Clone, Debug)]
 struct PendingRequest {
     kind: RequestKind,
-    /// Retry state, which chooses the node for each attempt.
+    /// The retry state machine, which chooses the node for each attempt and decides whether to retry.
     call: Call,
     /// Number of attempts so far. Attempts are numbered from 1, so it also identifies the last one.
     attempt_count: u64,
@@ -229,8 +229,8 @@ impl ClientMachine {
 
     /// Begins a command in a session.
     ///
-    /// A renewal and the end of a session have a reserved `sequence_number`, and are sent immediately. Any other command passes
-    /// `None`, and waits until it is assigned one.
+    /// A renewal and the end of a session have a reserved `sequence_number`, and are sent immediately. For any other command
+    /// it is `None`, and the command waits until it is assigned a sequence number.
     fn begin_command(
         &mut self,
         id: u64,
@@ -245,7 +245,7 @@ impl ClientMachine {
         let Some(session_state) = self.sessions.get_mut(&session) else {
             return self.complete(id, Err(ClientError::SessionExpired));
         };
-        // This request only initializes the retry state, and is never sent. `send` builds the real one for each attempt.
+        // This request only initializes the retry state, and is never sent. Each attempt builds the real one.
         let placeholder_request = Request::Propose(Proposal::Once {
             ticket: session_state.numbers.ticket(Numbers::RENEWAL),
             command: Bytes::new(),
@@ -282,8 +282,9 @@ impl ClientMachine {
             else {
                 unreachable!("a request that ends leaves the queue");
             };
-            match session_state.numbers.begin(*is_retry) {
-                // The command must wait until another one has ended.
+            let assignment = session_state.numbers.begin(*is_retry);
+            match assignment {
+                // No sequence number is available until another command has ended.
                 Ok(None) => continue,
                 Ok(Some(assigned_number)) => {
                     *sequence_number = Some(assigned_number);
@@ -311,6 +312,7 @@ impl ClientMachine {
                     return self.complete(id, Err(ClientError::SessionExpired));
                 };
                 let sequence_number = sequence_number.expect("only a command with a sequence number is sent");
+                // A ticket is the session ID and the sequence number, by which the cluster detects duplicates.
                 let ticket = session_state.numbers.ticket(sequence_number);
                 Request::Propose(Proposal::Once { ticket, command: command.clone() })
             }
@@ -324,7 +326,8 @@ impl ClientMachine {
         if let RequestKind::InSession { session, sequence_number: Some(Numbers::RENEWAL), .. } = &pending.kind
             && let Some(session_state) = self.sessions.get(session)
         {
-            let renewal_timeout = session_state.numbers.time().patience();
+            let lease_time = session_state.numbers.time();
+            let renewal_timeout = lease_time.patience();
             timeout = timeout.min(renewal_timeout);
         }
         // The timeout doubles for each earlier attempt that has timed out.
@@ -371,7 +374,8 @@ impl ClientMachine {
 
     fn end_attempt(&mut self, id: u64, address: &PeerName, outcome: Result<Reply, Failure>) {
         let pending = self.requests.get_mut(&id).expect("the request is pending");
-        match pending.call.answered(self.now, address, outcome, &mut self.nodes) {
+        let next_step = pending.call.answered(self.now, address, outcome, &mut self.nodes);
+        match next_step {
             Next::Done(result) => self.on_result(id, result),
             Next::AtOnce => self.send(id),
             Next::Pause => {
@@ -413,10 +417,12 @@ impl ClientMachine {
                 };
                 let used_sequence_number =
                     sequence_number.expect("a command that was sent has a sequence number");
-                match session_state.numbers.answered(self.now, used_sequence_number, reply, &pending.call) {
+                let final_reply =
+                    session_state.numbers.answered(self.now, used_sequence_number, reply, &pending.call);
+                match final_reply {
                     Ok(Some(reply)) => self.complete(id, Ok(reply)),
                     Err(error) => self.complete(id, Err(error)),
-                    // The command was never applied, and must be retried under a new number.
+                    // The command was never applied. Release its sequence number, and retry it under a new one.
                     Ok(None) => {
                         session_state.numbers.end(used_sequence_number);
                         session_state.waiting_request_ids.push_front(id);
@@ -506,7 +512,7 @@ impl Machine for ClientMachine {
                 });
                 self.end_attempt(id, &address, Err(Failure::Lost("no answer in time".to_owned())));
             } else {
-                // The backoff has ended, or the deadline has passed, in which case `send` fails the request.
+                // The backoff has ended, or the deadline has passed, in which case this call fails the request.
                 self.send(id);
             }
             self.assign_sequence_numbers();

@@ -42,12 +42,13 @@ pub fn parse_size(text: &str) -> Result<u64, QuantityError> {
     }
     let unit = term.unit.to_ascii_lowercase();
     let is_bytes = matches!(unit.as_str(), "" | "b" | "byte" | "bytes");
-    let bytes_per_unit = if is_bytes && term.fraction.is_empty() {
-        1
-    } else {
-        bytes_per_prefixed_unit(&unit).ok_or(QuantityError::Size)?
-    };
-    Ok(term.checked_mul(bytes_per_unit).ok_or(QuantityError::Overflow)?.value)
+    if is_bytes && !term.fraction.is_empty() {
+        return Err(QuantityError::Size);
+    }
+    let bytes_per_unit =
+        if is_bytes { 1 } else { bytes_per_prefixed_unit(&unit).ok_or(QuantityError::Size)? };
+    let product = term.checked_mul(bytes_per_unit).ok_or(QuantityError::Overflow)?;
+    Ok(product.value)
 }
 
 /// Returns the number of bytes in a lowercase unit with a prefix, such as `kb` or `gib`.
@@ -101,11 +102,12 @@ fn parse_millis(text: &str, default_unit_ms: u64) -> Result<u64, QuantityError> 
             "y" | "yr" | "yrs" | "year" | "years" => 365 * DAY_MS,
             _ => return Err(QuantityError::Duration),
         };
-        let term_ms = term.checked_mul(unit_ms).ok_or(QuantityError::Overflow)?;
-        if !term_ms.is_exact {
+        let Product { value: term_ms, is_exact } =
+            term.checked_mul(unit_ms).ok_or(QuantityError::Overflow)?;
+        if !is_exact {
             return Err(QuantityError::Fraction("milliseconds"));
         }
-        total_ms = total_ms.checked_add(term_ms.value).ok_or(QuantityError::Overflow)?;
+        total_ms = total_ms.checked_add(term_ms).ok_or(QuantityError::Overflow)?;
         rest = after_term;
         is_first_term = false;
     }

@@ -40,7 +40,9 @@ impl MetadataCache {
         self.to_fetch.remove(&id);
     }
 
-    /// Returns the version that is cached from the process with this boot number, or else [`NO_METADATA_VERSION`].
+    /// Returns the version that is cached from the process with the boot number `boot`, or else [`NO_METADATA_VERSION`].
+    ///
+    /// The versions of different processes of a member are not comparable.
     fn version(&self, id: NodeId, boot: u32) -> u32 {
         match self.by_member.get(&id) {
             Some(cached) if cached.boot == boot => cached.version,
@@ -70,7 +72,7 @@ impl Swim {
         let cached_version = self.metadata_cache.version(id, boot);
         let inline_bytes: &[u8] = match metadata {
             Some(bytes) if bytes.len() <= METADATA_INLINE_MAX => bytes,
-            // Longer metadata must be fetched from its owner. The empty slice matches the hash of empty metadata.
+            // Assume empty metadata. If that is wrong, the hash below differs, and the metadata is fetched from its owner.
             Some(_) | None => &[],
         };
         if let Some(cached) = self.metadata_cache.by_member.get_mut(&id)
@@ -147,11 +149,12 @@ impl Swim {
             self.metadata_cache.by_member.insert(owner, cached);
             self.emit(Event::Updated(owner));
         }
+        let record_predates_fetch = record.epoch == fetch.epoch;
         if matches_record {
             self.metadata_cache.to_fetch.remove(&owner);
-        } else if version <= record.metadata_version && record.epoch == fetch.epoch {
-            // The record predates the fetch, so the owner's answer must match it or be newer. It is neither, so a
-            // member that forwarded the record has altered it. An accusation makes the owner publish it again.
+        } else if record_predates_fetch && version <= record.metadata_version {
+            // The owner's answer must match the record or be newer. It is neither, so a member that forwarded the record
+            // has altered it. The owner refutes an accusation, and so publishes its record again.
             self.queue_accusation(owner, record.epoch);
         }
         self.fetch_metadata();

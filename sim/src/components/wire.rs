@@ -26,7 +26,7 @@ use crate::kit::quic::clock::{SimWallClock, WALL_START_SECONDS};
 use crate::kit::quic::entropy;
 use crate::kit::quic::socket::AlwaysWritable;
 
-/// The name that resolves to the addresses of all sockets so far. Any other name must be an address.
+/// The DNS name that resolves to the addresses of all sockets so far. Any other name must be a literal address.
 pub(super) const ALL_SOCKETS_NAME: &str = "service:7000";
 /// Bytes of the IP and UDP headers of a datagram.
 const IP_AND_UDP_HEADER_BYTES: u64 = 28;
@@ -219,7 +219,8 @@ impl State {
             Direction::ToNear => &mut self.to_near_busy_until,
             Direction::ToFar => &mut self.to_far_busy_until,
         };
-        let is_queue_full = *busy_until > now + transmission_time(QUEUE_EXTRA_BYTES) + self.queue_delay_max;
+        let backlog_max = transmission_time(QUEUE_EXTRA_BYTES) + self.queue_delay_max;
+        let is_queue_full = *busy_until > now + backlog_max;
         if packet_bytes > MTU_BYTES || is_queue_full {
             return None;
         }
@@ -237,7 +238,8 @@ impl AsyncUdpSocket for Socket {
         let state = &mut *lock(&self.wire.state);
         let to = transmit.destination;
         let packet_bytes = IP_AND_UDP_HEADER_BYTES + to_u64(transmit.contents.len());
-        let arrives_at = if is_far(to) == is_far(self.address) {
+        let is_within_lan = is_far(to) == is_far(self.address);
+        let arrives_at = if is_within_lan {
             Some(Instant::now())
         } else {
             let flow = if is_far(to) {

@@ -97,7 +97,8 @@ pub fn linearizable_calls(
     if let Some(undecided) = undecided {
         return Err(undecided);
     }
-    Ok(Verdict::Ok(()))
+    let no_violation: Verdict = Ok(());
+    Ok(no_violation)
 }
 
 /// An action in the history of one register, with the times of its invocation and its return.
@@ -127,7 +128,7 @@ struct Search<'a> {
 
 /// The invocation or the return of an operation.
 ///
-/// At the same time, invocations sort before returns, so operations that only touch count as concurrent.
+/// With equal times, invocations sort before returns. So an operation that begins as another returns is concurrent with it.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 struct Event {
     at: u64,
@@ -228,7 +229,8 @@ impl Search<'_> {
                 cursor = self.next_index[cursor];
                 continue;
             }
-            // An operation that is not placed returns here, so no later one may come next. Undo the last placement.
+            // The cursor is at the return of an unplaced operation, which must precede all operations that are invoked later.
+            // So no candidate is left: undo the last placement.
             let Some(Placement { invocation_index, previous_value }) = placements.pop() else {
                 return SearchResult::NotLinearizable;
             };

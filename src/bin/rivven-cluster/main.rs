@@ -116,6 +116,7 @@ enum Command {
     Kv(kv::Options),
     Lock(lock::LockOptions),
     Elect(lock::ElectOptions),
+    // Internal: the helper process that runs the command of `lock`.
     #[command(hide = true)]
     Guard(lock::GuardOptions),
     Node(nodes::Options),
@@ -196,7 +197,7 @@ fn main() -> ExitCode {
         signals::handle_signals_as_pid_1();
     }
     let exit_code = run_to_completion(arguments.command).unwrap_or_else(|failure| {
-        // Unlike `eprintln!`, the queue of the log does not block if nothing reads standard error.
+        // Unlike `eprintln!`, this queue does not block if nothing reads standard error.
         LOG.send(format!("error: {failure}\n").into_bytes());
         ExitCode::FAILURE
     });
@@ -263,7 +264,7 @@ fn check_free_descriptors() -> Result<(), Failure> {
 fn run_on_runtime(command: Command) -> Result<ExitCode, Failure> {
     check_free_descriptors()?;
     if let Command::Run(options) = command {
-        // The outer error is that of starting the node's own runtime.
+        // The node gets a dedicated runtime. `?` returns the error of starting it, and leaves the result of the command.
         return run_dedicated(async move { run::run(&options).await })?;
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

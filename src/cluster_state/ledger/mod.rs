@@ -244,6 +244,7 @@ impl ClusterState {
                         self.generation_info
                             .get_or_insert_with(|| GenerationInfo::starting_at(position.index));
                     }
+                    // These members ran at the same time as a later generation (split brain).
                     ControlEntry::Coexisted(generation, members) => {
                         self.coexistence.record(*generation, members.iter().copied());
                     }
@@ -256,6 +257,7 @@ impl ClusterState {
                     ControlEntry::Access(change) => self.policy.apply(change),
                     // This change is deferred, because `apply_metadata` borrows the metadata until the entry is applied.
                     ControlEntry::SetFactor(change) => replication_factor_change = Some(*change),
+                    // These need no further change of the cluster state.
                     ControlEntry::InForce(_)
                     | ControlEntry::Mark { .. }
                     | ControlEntry::Compare { .. }
@@ -278,6 +280,7 @@ impl ClusterState {
         if let Some(change) = replication_factor_change {
             self.metadata.apply_factor_change(change);
         }
+        // A listing is the record of a member in the directory.
         if let Applied::Listed(node, listing) = &applied {
             self.directory.list(*node, listing.clone());
         }
@@ -287,8 +290,11 @@ impl ClusterState {
     /// Returns the time at which the next session expires, for which the leader must append an entry. `None` below feature level
     /// [`LEASES`], where the state machine does not learn of expiries.
     pub(crate) fn next_expiry(&self) -> Option<ClusterTime> {
-        let next_expiry = self.sessions.next_expiry()?;
-        (self.metadata.feature_level() >= LEASES).then_some(next_expiry)
+        let expires_at = self.sessions.next_expiry()?;
+        if self.metadata.feature_level() < LEASES {
+            return None;
+        }
+        Some(expires_at)
     }
 
     /// Applies a membership change by deleting the removed members from the directory.
@@ -310,7 +316,7 @@ impl ClusterState {
     }
 
     /// Begins the next generation in a forced recovery from the node `survivor`, whose log continues at `resume_index`.
-    /// `options` has the operator's options. [`keep_only`](Self::keep_only) must follow.
+    /// [`Self::finish_forced_recovery`] must follow.
     pub(crate) fn begin_generation(
         &mut self,
         resume_index: LogIndex,
@@ -318,8 +324,9 @@ impl ClusterState {
         options: &RecoveryOptions,
         nonce: u32,
     ) {
-        // An independent cluster gets a new ID, unless its feature level is too low for it to have one.
-        if self.id.is_some() && options.new_id.is_some() {
+        // The operator can make the copy an independent cluster. It gets a new ID, unless its feature level is too low for one.
+        let becomes_independent = options.new_id.is_some();
+        if becomes_independent && self.id.is_some() {
             self.id = options.new_id;
         }
         let Some(previous_info) = self.generation_info.take() else { return };
@@ -330,8 +337,9 @@ impl ClusterState {
             .as_ref()
             .is_some_and(|forced_recovery| forced_recovery.last_assigned.is_some());
         // A cluster that assigns node IDs must not reuse any that its lost log may have assigned.
-        let last_assigned = if has_used_join_tokens || had_assigned_ids_before_last_recovery {
-            [highest_id_of_lost_log(resume_index), self.enrollment.last].into_iter().flatten().max()
+        let highest_assigned_id = if has_used_join_tokens || had_assigned_ids_before_last_recovery {
+            let highest_enrolled_id = self.enrollment.last;
+            [highest_id_of_lost_log(resume_index), highest_enrolled_id].into_iter().flatten().max()
         } else {
             None
         };
@@ -342,9 +350,9 @@ impl ClusterState {
             survivor,
             self.time(),
             former_members,
-            last_assigned,
+            highest_assigned_id,
         );
-        if options.new_id.is_some() {
+        if becomes_independent {
             // An independent cluster does not look for the members of the one that it was copied from.
             forced_recovery.former_members.clear();
         }
@@ -391,12 +399,12 @@ impl ClusterState {
         ));
     }
 
-    /// Advances the cluster time to at least `time`. [`keep_only`](Self::keep_only) must follow.
+    /// Advances the cluster time to at least `time`. [`Self::finish_forced_recovery`] must follow.
     pub(crate) fn advance_to(&mut self, time: ClusterTime) {
         self.sessions.advance_to(time);
     }
 
-    /// Assigns all partitions to the restored node, which has copies of them. [`keep_only`](Self::keep_only) must follow.
+    /// Assigns all partitions to the restored node, which has copies of them. [`Self::finish_forced_recovery`] must follow.
     pub(crate) fn adopt_copies(&mut self, copies: &Copies) {
         self.metadata.adopt_copies(copies);
     }
@@ -491,7 +499,7 @@ impl ClusterState {
         split_snapshot(snapshot).map(|parts| parts.machine_state)
     }
 
-    /// Returns the version that was active when a snapshot was taken, without decoding the rest.
+    /// Returns the name and version that were active when a snapshot was taken, without decoding the rest.
     pub(crate) fn rules_in(snapshot: &[u8]) -> Result<Option<RulesInForce>, RestoreError> {
         split_snapshot(snapshot).map(|parts| parts.rules)
     }
@@ -609,10 +617,12 @@ fn unsupported_level_refusal(
     directory: &Directory,
 ) -> Option<Refusal> {
     let Command::SetFeatureLevel { to: requested_level, .. } = command else { return None };
-    // A request that raises nothing passes once suspended members stay listed, because they may have no registration.
-    // Clients before 0.1.3 request level 3 for their first lease, and would fail on the refusal.
     let current_level = metadata.feature_level();
-    if current_level >= SUSPENDED_IN_DIRECTORY && *requested_level <= current_level {
+    let may_list_suspended_members = current_level >= SUSPENDED_IN_DIRECTORY;
+    let raises_level = *requested_level > current_level;
+    // A suspended member may have no registration, which must not fail a request that raises nothing: clients before 0.1.3
+    // request level 3 for their first lease.
+    if may_list_suspended_members && !raises_level {
         return None;
     }
     let (unregistered_node, _) = directory.iter().find(|(node, _)| metadata.node(*node).is_none())?;

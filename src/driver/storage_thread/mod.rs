@@ -47,7 +47,7 @@ pub(super) trait Operation: Send + 'static {
     fn run(self, storage: &mut dyn Storage) -> Option<Self::Output>;
 }
 
-/// A step of maintenance. It returns whether more work remains.
+/// Performs one step of a store's background maintenance per call, and returns whether more work remains.
 pub(super) type Maintenance = Box<dyn FnMut(&mut dyn Storage) -> bool + Send>;
 
 /// Operations that wait for the storage thread.
@@ -97,9 +97,8 @@ impl<T> Queue<T> {
     /// Takes the next operation, alternating between writes and reads.
     fn pop(&mut self) -> Option<QueuedOperation<T>> {
         // `Close` yields to all reads.
-        let has_write_before_close =
-            self.writes.front().is_some_and(|write| write.kind != OperationKind::Close);
-        let prefers_read = self.last_was_write || !has_write_before_close;
+        let is_close_next = self.writes.front().is_some_and(|write| write.kind == OperationKind::Close);
+        let prefers_read = self.last_was_write || self.writes.is_empty() || is_close_next;
         self.last_was_write = false;
         if prefers_read
             && let Some(read) = self.reads.pop_front_if(|read| read.writes_before <= self.taken_write_count)
@@ -193,7 +192,7 @@ impl<T: Operation> Shared<T> {
         Shared { state, wakeup: Condvar::new(), result_sender }
     }
 
-    /// Performs operations until the queue is closed, and maintenance while there are none.
+    /// Performs operations, and maintenance while there are none, until the [`StorageThread`] is dropped.
     fn serve(&self) {
         let mut state = self.state();
         loop {
@@ -207,7 +206,7 @@ impl<T: Operation> Shared<T> {
                 return;
             }
             let time_until_work = match &state.store {
-                // An inline write has the store. It causes maintenance, which is due no earlier than this.
+                // An inline write has the store. The maintenance that follows that write is due no earlier than this delay.
                 None => MAINTENANCE_DELAY,
                 Some(_) if !state.queue.is_empty() => Duration::ZERO,
                 Some(store) => match store.next_maintenance_at {
@@ -226,6 +225,8 @@ impl<T: Operation> Shared<T> {
     }
 
     /// Performs a write in place of the storage thread, unless that thread has begun it or other operations are queued.
+    ///
+    /// Returns a callback that sends the result.
     fn write_inline(self: Arc<Shared<T>>) -> runtime::DeliverResult {
         let state = self.state();
         let is_only_operation = state.queue.len() == 1
@@ -287,7 +288,7 @@ impl MaintainedStore {
         self.consecutive_slow_writes < SLOW_DISK_WRITE_COUNT
     }
 
-    /// Performs an operation, or a step of maintenance if there is none.
+    /// Performs the `queued` operation, or a step of maintenance if it is `None`.
     fn perform<T: Operation>(&mut self, queued: Option<QueuedOperation<T>>) -> Option<T::Output> {
         let Some(QueuedOperation { kind, operation }) = queued else {
             let has_more_maintenance = (self.maintenance)(&mut *self.storage);

@@ -203,8 +203,8 @@ impl Ring {
     /// Records an output of the node.
     pub fn output(&mut self, output: &Output) {
         if let Output::SaveSnapshot(snapshot) = output {
-            // A snapshot that the node built itself shares its memory with a state that the ring knows. So may a large
-            // snapshot that the node has assembled from the leader's chunks, which only the received chunks reveal.
+            // A snapshot that the node built itself shares its memory with a state that the ring knows. A large snapshot from
+            // the leader may do so, too. It is recognized by the chunks that arrived before it.
             let is_known_state =
                 self.snapshots_held_by_node.iter().any(|state| shares_memory(state, &snapshot.state));
             let has_received_chunk = core::mem::take(&mut self.has_received_chunk);
@@ -238,7 +238,7 @@ impl Ring {
         let is_newer_full = newer.used_bytes() >= self.capacity_bytes / 2;
         if self.is_unreplayable || is_newer_full {
             let has_rotated = self.rotate(node);
-            // A halted node has no image either, but its recording must be kept.
+            // Rotating also fails if the node has halted, but then its recording must be kept.
             if !has_rotated && step_bytes > self.capacity_bytes && node.halted().is_none() {
                 // No image could be taken for a long time, so drop the recording instead of letting it grow.
                 self.older = None;
@@ -250,10 +250,14 @@ impl Ring {
 
     /// Discards the older half early if it holds a released snapshot, and both halves together exceed the capacity.
     fn discard_older_if_overfull(&mut self) {
+        let Some(older) = &self.older else { return };
+        let holds_released_snapshot = older.released_bytes > 0;
         let newer_bytes = self.newer.as_ref().map_or(0, Half::used_bytes);
-        let capacity_left = self.capacity_bytes.saturating_sub(newer_bytes);
-        let is_overfull = |older: &mut Half| older.released_bytes > 0 && older.used_bytes() > capacity_left;
-        if let Some(older) = self.older.take_if(is_overfull) {
+        let is_overfull = older.used_bytes() > self.capacity_bytes.saturating_sub(newer_bytes);
+        if holds_released_snapshot
+            && is_overfull
+            && let Some(older) = self.older.take()
+        {
             self.discarded_halves.push(older);
         }
     }
@@ -352,7 +356,7 @@ impl Ring {
 /// Takes an image of the node for a new half; returns `None` if that is not possible now.
 fn start_half<S>(node: &Node<S>) -> Option<Half> {
     let image = Box::new(node.image()?);
-    // From now on, the node captures the return values of its state machine.
+    // From now on, the node captures the return values of its state machine, for `take_said`.
     node.overhear();
     Some(Half { image, steps: Blocks::default(), built_snapshots: Vec::new(), released_bytes: 0 })
 }

@@ -70,14 +70,15 @@ impl Request {
         Ok(Request::metadata(Command::CreateTopic { spec, assignments }))
     }
 
-    /// Creates a request that deletes the batches of a partition that end at or before an offset.
+    /// Creates a request that deletes the batches of a partition whose end offset is at most `before`.
     ///
     /// Send it to the leader of the partition in this epoch, and read the reply with [`Reply::partition_answer`]. Draw `nonce`,
     /// which identifies the attempt, at random each time. The request is idempotent, and needs feature level 5.
     #[must_use]
     #[doc(alias("trim", "truncate"))]
     pub fn delete_records(partition: PartitionId, epoch: LeaderEpoch, before: Offset, nonce: u64) -> Request {
-        // The nonce is the session ID of an exchange, which is a batch of partition requests.
+        // An *exchange* is a batch of partition requests (*questions*). This one has a single request, and the nonce as its
+        // session ID.
         Request::exchange_of(nonce, partition, epoch, Question::Delete(before))
     }
 
@@ -121,11 +122,12 @@ impl Reply {
         Some((*applied, codec::decode_state(state).ok()?))
     }
 
-    /// Returns the answer of a partition to [`Request::Ask`] or [`Request::delete_records`].
+    /// Returns the answer of a partition to [`Request::Ask`] (a produce or fetch request) or to [`Request::delete_records`].
     ///
     /// A deletion that has taken more than a second has no answer. Repeat the request in that case.
     #[must_use]
     pub fn partition_answer(&self) -> Option<Result<Answer, PartitionRequestError>> {
+        // `Told` is the reply to `Ask`.
         if let Reply::Told(answer) = self {
             return Some(answer.clone());
         }

@@ -1,4 +1,4 @@
-//! Closes a [`Client`], at once or after its [drain](super::lifecycle), and ends its tasks.
+//! Closes a [`Client`], at once or after its pending writes have [drained](super::lifecycle), and ends its tasks.
 
 use std::sync::{Arc, Weak};
 
@@ -29,7 +29,7 @@ impl Client {
     /// 2. The client completes the writes and records in flight, and releases the locks and leases that you have
     ///    dropped, or that you drop within 500 ms. It retries them for up to 5 s, and waits 5 s more for the last
     ///    attempts. A write ends with an unknown outcome only if it stays unconfirmed for that long. So does a
-    ///    barrier's `leave` that still waits for the others.
+    ///    barrier's `leave` that still waits for the other participants.
     pub async fn shutdown(&self) {
         if let Some(endpoint) = self.drain_and_close().await {
             endpoint.notify_peers().await;
@@ -90,7 +90,7 @@ impl Client {
         }
     }
 
-    /// Admits a write of several requests, and returns a client that sends them even during a graceful shutdown.
+    /// Admits a write that consists of several requests, and returns a client that sends them even during a graceful shutdown.
     ///
     /// A shutdown waits until that client is dropped. A nested operation is part of the outer one.
     pub(super) async fn begin_compound_operation(&self) -> Result<Client, ClientError> {

@@ -1,8 +1,10 @@
-//! (Ours) A leader drops only records that the retention of its topic allows.
+//! (Ours, not from a paper) A leader drops (deletes) only records that the retention of its topic allows.
 //!
 //! A leader applies the retention that it knows. It may drop records, and then learn of a longer retention before its
 //! next write passes the drop to the disk. So a drop is compared with every retention that the leader has known since the
 //! step before its previous write. Each change of a topic's settings raises the topic's *version*.
+//!
+//! A *step* is the handling of one input by a node. Its drops are checked at the end of each step.
 
 use core::ops::RangeInclusive;
 use core::time::Duration;
@@ -21,13 +23,13 @@ const AGE_TOLERANCE: Duration = Duration::from_secs(6);
 pub(super) struct RetentionHistory {
     /// Retention of each topic, by the version of the topic.
     retentions: SortedMap<TopicId, SortedMap<u32, Retention>>,
-    /// Version of each topic that each node knew at its last check.
+    /// Version of each topic that each node knew at the end of its last step, by node and topic.
     known_versions: SortedMap<(u64, TopicId), u32>,
     /// What `known_versions` held when each node last wrote. An older version cannot explain a drop of that node.
     versions_at_last_write: SortedMap<(u64, TopicId), u32>,
-    /// Nodes that have written to their disks since their last check.
+    /// Nodes that have written to their disks in their current step.
     nodes_with_new_write: BTreeSet<u64>,
-    /// Topics that have changed on each node since its last check.
+    /// Topics that have changed on each node in its current step.
     changed_topics: BTreeSet<(u64, TopicId)>,
 }
 

@@ -1,7 +1,8 @@
 //! Gives the state machine a database in some runs, and adds the faults of a database to a plan.
 //!
 //! That state machine is the *ledger* of the built-in application. A node whose database lacks commands that are no longer
-//! in any log *fetches* the state from a peer. Times are in milliseconds from the start of the run.
+//! in any log *fetches* the state from a peer. Times are in milliseconds from the start of the run. A [`Shape`] is the
+//! configuration of a run, and a [`Window`] is a fault with its start and end.
 
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::rng::Stream;
@@ -43,7 +44,7 @@ pub fn add_database(
     if !rng.chance(chance_in_thirds, 3) || must_stay_in_memory || shape.is_large() {
         return;
     }
-    // Without a journal of recent commands, a peer can only fetch a full copy.
+    // With a size of 0 there is no journal of recent commands, so a peer can only fetch a full copy.
     let journal_bytes = *pick(rng, &[0, 0, 2000, UNLIMITED_BYTES]);
     shape.on_disk = Some(OnDisk {
         journal_bytes,
@@ -63,15 +64,14 @@ pub fn add_database(
     }
     shape.set_knob(Knob::BatchBytes, *pick(rng, &[1, 200, 60_000]));
     shape.set_knob(Knob::UnsyncedBytes, *pick(rng, &[1, 1, 500, 60_000]));
-    // A slow state machine is classed as an operation, but does not interfere with a replaced database.
+    // An *operation* is a planned incident or procedure. All but a slow state machine interfere with a replaced database.
     let has_operation = faults
         .iter()
         .map(|window| window.fault.kind())
         .any(|kind| kind.is_operation() && kind != FaultKind::SlowMachine);
-    let has_only_random_faults =
-        matches!(run_kind, Kind::Short | Kind::Lasting | Kind::Long | Kind::Redb) && !has_operation;
+    let is_general_run = matches!(run_kind, Kind::Short | Kind::Lasting | Kind::Long | Kind::Redb);
     let can_replace_databases =
-        world == WorldKind::Pure && has_only_random_faults && shape.initial_members() >= 3;
+        world == WorldKind::Pure && is_general_run && !has_operation && shape.initial_members() >= 3;
     if !can_replace_databases || rng.chance(1, 3) {
         return;
     }
@@ -95,20 +95,20 @@ pub fn add_space_limits_and_fetches(
     faults: &mut Vec<Window>,
 ) {
     let Some(mut on_disk) = shape.on_disk else { return };
-    // This knob limits the calls that the database keeps in memory for a reader, such as a peer that fetches it.
-    let may_limit_readers = matches!(run_kind, Kind::Short | Kind::Long | Kind::Redb);
-    if may_limit_readers {
+    if matches!(run_kind, Kind::Short | Kind::Long | Kind::Redb) {
+        // This knob limits the calls that the database keeps in memory for a reader, such as a peer that fetches it.
         shape.set_knob(Knob::ReaderBytes, *pick(rng, &[300, 3000]));
     }
-    let can_fill =
+    let can_fill_disk =
         run_kind == Kind::Short && world == WorldKind::Pure && shape.program != Program::MapUpgrade;
-    on_disk.fills = can_fill && rng.chance(1, 5);
+    on_disk.fills = can_fill_disk && rng.chance(1, 5);
     on_disk.copies_file = !on_disk.fills && rng.chance(1, 3);
     if on_disk.fills || on_disk.copies_file {
         on_disk.transfer_rate = UNLIMITED_BYTES;
     }
     if on_disk.fills {
         on_disk.capacity = SMALL_CAPACITY_BYTES;
+        // The state machine may fail to declare which commands need space.
         on_disk.hides_growth = rng.chance(1, 2);
         shape.snapshot_part_bytes = 16 * 1024;
     }
@@ -166,7 +166,7 @@ impl Plan<'_> {
         }
     }
 
-    /// Takes a minority that includes the leader down for the whole quorum phase, while another node fetches its state.
+    /// Takes a minority that includes the leader down until `quorum_until`, while another node fetches its state.
     ///
     /// The nodes below `fetching_node` are that minority. Those above it have not heard that their last entries are
     /// committed.
@@ -180,7 +180,7 @@ impl Plan<'_> {
         self.make_lagging_nodes_fetch(start_ms);
         self.shape.extend_fault_phase(2500);
         self.shape.snapshot_part_bytes = 16 * 1024;
-        // Two transfers make node 1 the leader, and no priorities take the leadership away again.
+        // Two leadership transfers make node 1 the leader, and no priorities take the leadership away again.
         self.shape.has_priorities = false;
         for transfer_at_ms in [start_ms - 1500, start_ms - 500] {
             self.add(transfer_at_ms, transfer_at_ms + 900, Fault::HandOver { node: leader });

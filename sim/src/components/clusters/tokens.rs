@@ -13,11 +13,11 @@ use super::host::{HostNumber, address};
 use super::marks::Mark;
 use super::requests::is_revoked;
 use crate::cluster::checkers::model::tokens::{Change, JoiningNode, Key};
-use crate::components::envelope::{self, ENROLL, PREFIX};
+use crate::components::envelope;
 
 const CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
 
-/// Lowest feature level that has join tokens.
+/// Lowest feature level that supports join tokens.
 const TOKENS_LEVEL: u16 = 4;
 
 /// Lowest feature level at which a joining node must prove that it holds the token.
@@ -84,7 +84,9 @@ pub(super) struct TokenRequester {
 }
 
 impl TokenRequester {
-    /// Sends a request, and repeats it once if it is pending. Returns the node that it admits, unless that is revoked.
+    /// Sends a random request to `contact_host`, and repeats it once if it is pending.
+    ///
+    /// Returns the admitted node, if there is one and the access policy has not revoked its ID.
     pub(super) fn send(&mut self, fleet: &mut Fleet, contact_host: HostNumber) -> Option<Admission> {
         // A joining node often applies again from the same host.
         let joiner_host = match self.last_joiner_host {
@@ -93,7 +95,8 @@ impl TokenRequester {
         };
         self.last_joiner_host = Some(joiner_host);
         // Until the contact host has confirmed the token, most requests create it.
-        let request = if self.hosts_with_token.contains(&contact_host) || fleet.rng.chance(1, 3) {
+        let has_token = self.hosts_with_token.contains(&contact_host);
+        let request = if has_token || fleet.rng.chance(1, 3) {
             random_request(fleet, joiner_host)
         } else {
             let lifetime = Duration::from_secs(fleet.pick(&[10, 3600, 100_000]));
@@ -113,6 +116,7 @@ impl TokenRequester {
             self.hosts_with_token.insert(contact_host);
         }
         let Response::Admitted(id) = response else { return None };
+        // Marks count the situations that a run has covered.
         fleet.history.marks.add(Mark::Admitted, 1);
         if is_revoked(fleet, contact_host, id) { None } else { Some(Admission { id, host: joiner_host }) }
     }
@@ -130,6 +134,7 @@ fn random_request(fleet: &mut Fleet, joiner_host: HostNumber) -> Request {
         address: address(joiner_host).to_string(),
         replaces,
     };
+    // The width of each range is the weight of its request.
     match fleet.rng.below(40) {
         0 => Request::Change(Change::Revoke(fleet.pick(&[TOKEN_ID, "unknown"]).to_owned())),
         1 => Request::Change(Change::Admit(node_id, joiner)),
@@ -153,9 +158,9 @@ fn valid_signature() -> Vec<u8> {
 
 /// Returns the checked response, or `None` if the node rejects the request.
 fn send_and_check(fleet: &mut Fleet, host: HostNumber, request: &Request) -> Option<Response> {
-    let request_id = fleet.send_request(host, Caller::Operator, envelope::request(ENROLL, request));
+    let request_id = fleet.send_request(host, Caller::Operator, envelope::request(envelope::ENROLL, request));
     let Reply::Answer { answer, .. } = fleet.replies.get(&request_id)? else { return None };
-    let body = &answer[PREFIX.len()..];
+    let body = &answer[envelope::PREFIX.len()..];
     let (response, _decoded_bytes) = codec::decode_prefix(body).expect("a response can be decoded");
     let node = fleet.node(host);
     let level = node.metadata().feature_level();
@@ -173,7 +178,7 @@ fn send_and_check(fleet: &mut Fleet, host: HostNumber, request: &Request) -> Opt
     let is_granted = !matches!(response, Response::Pending | Response::Refused | Response::NeedsProof);
     assert!(is_valid || !is_granted, "{response:?} at level {level} to the invalid {request:?}");
     let is_or_was_member =
-        |request_id| node.membership().is_some_and(|membership| membership.has_known(request_id));
+        |node_id| node.membership().is_some_and(|membership| membership.has_known(node_id));
     if let Response::Admitted(admitted_node) = response {
         assert!(!is_or_was_member(admitted_node), "a joining node got the used ID {admitted_node}");
     } else if let Response::Preview(Some(replaced_node)) = response {

@@ -116,7 +116,7 @@ fn decode_values(encoded_records: &[u8]) -> impl Iterator<Item = u64> {
 /// A sync in progress, with the state at its start.
 #[derive(Clone, Hash)]
 pub(super) struct PendingSync {
-    /// The log offsets that the sync covers. They are reported to the replica as durable when it completes.
+    /// The replica's checkpoint of the offsets that the sync covers. The replica gets it back when they are durable.
     pub(super) mark: Mark,
     pub(super) log: Log,
     pub(super) high_watermark: u64,
@@ -183,7 +183,7 @@ impl Host {
         self.replica.as_ref().and_then(Replica::leads)
     }
 
-    /// Returns what a replica reads from the disk when it starts.
+    /// Returns what a replica reads from the disk when it starts. All records of that log count as durable.
     pub(super) fn stored_state(&self) -> Stored {
         let start = Offset::new(self.log.start);
         let end = Offset::new(self.log.end());

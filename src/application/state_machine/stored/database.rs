@@ -17,7 +17,7 @@ use crate::base::id::LogIndex;
 /// The result of a call of a [`Database`] or a [`View`]. The `?` operator converts any error into it.
 pub type DatabaseResult<T> = Result<T, Box<dyn core::error::Error + Send + Sync>>;
 
-/// A change of the journal: the key of a record (its *number*), and its new content or `None` to delete it.
+/// A change of the journal: the key of a record, and its new content or `None` to delete it.
 pub type JournalChange = (u64, Option<Vec<u8>>);
 
 /// A deterministic state machine whose state is in a transactional database, such as redb, SQLite or RocksDB.
@@ -34,10 +34,10 @@ pub type JournalChange = (u64, Option<Vec<u8>>);
 ///
 /// - **One open transaction.** All changes go into one transaction, which sees its own writes. Only
 ///   [`commit`](Database::commit) ends it.
-/// - **A commit is atomic**, and includes the journal. A crash may lose the latest commits, but none that was synced,
-///   and none without all later ones.
-/// - **A restart builds only on what is on the disk.** After a failed sync, the page cache can have more. Call
-///   [`Stored::prepare_directory`](super::Stored::prepare_directory) before you open the storage engine.
+/// - **A commit is atomic**, and includes the journal. A crash may lose the latest commits, but none that was synced.
+///   If it loses a commit, it loses all later ones, too.
+/// - **A restart builds only on what is on the disk.** After a failed sync, the page cache can hold data that the disk
+///   lacks. Call [`Stored::prepare_directory`](super::Stored::prepare_directory) before you open the storage engine.
 /// - **Changes are deterministic**, as for any [`StateMachine`](crate::StateMachine).
 /// - **A new database has no rows** before [`initialize`](Database::initialize).
 /// - **It can be copied**, by one [`CopyMethod`].
@@ -121,9 +121,9 @@ pub trait Database: Send + 'static {
 
     /// Returns the bytes that the engine's files occupy on the disk, but that it would reuse before it lets them grow.
     ///
-    /// If its files do not shrink, this is how the node learns that a deletion has made space. It asks only while space is
-    /// short, at least once a second, and between transactions. So this is also the place to release space, such as a
-    /// write-ahead log that readers have retained. The default is 0. See `docs/develop/on-disk-state.md#disk-space`.
+    /// If the files do not shrink, this is how the node learns that a deletion has made space. The node calls it only while
+    /// space is short, at least once a second, and between transactions. So this is also the place to release space, such as
+    /// a write-ahead log that readers have retained. The default is 0. See `docs/develop/on-disk-state.md#disk-space`.
     ///
     /// Do not count free pages if the engine may fill the holes of a sparse file first, as redb does. The disk could then run
     /// out of space while the node still reports space.
@@ -233,12 +233,12 @@ pub trait View: Send + Sync + 'static {
 
     /// Fills `buffer` with the bytes of that file at `offset`.
     ///
-    /// A read begins at a multiple of 64 KiB, and ends at one or at the end of the file.
+    /// A read begins at a multiple of 64 KiB, and ends at such a multiple or at the end of the file.
     fn read_file(&self, _offset: u64, _buffer: &mut [u8]) -> DatabaseResult<()> {
         Err("a copy of a file needs `View::read_file`".into())
     }
 
-    /// Returns the number and the content of the first journal record whose number is at least `from`.
+    /// Returns the key and the content of the first journal record whose key is at least `from`.
     fn journal(&self, from: u64) -> DatabaseResult<Option<(u64, Vec<u8>)>>;
 }
 
@@ -283,7 +283,7 @@ impl<'a> ReceivedFile<'a> {
     }
 }
 
-/// Tells a query when to stop, like a cancellation token. The default never passes.
+/// Tells a query when to stop, like a cancellation token. `Deadline::default()` never passes.
 ///
 /// It passes after the [timeout](super::Stored::query_timeout), when the query's view retains too many old pages, and
 /// when the node replaces or closes its database. See `docs/develop/on-disk-state.md#disk-space`.

@@ -52,12 +52,13 @@ pub(super) fn list(metadata: &Metadata, as_json: bool) -> Result<(), Failure> {
     for (_, topic) in metadata.topics() {
         let leaderless_count = topic.partitions.iter().filter(|partition| partition.leader.is_none()).count();
         let spec = &topic.spec;
-        let is_under_replicated = |partition: &&Partition| {
+        let replication_factor = usize::from(spec.replicas);
+        let has_incomplete_isr = |partition: &&Partition| {
             // A partition can have fewer replicas than the replication factor, or more during a reassignment.
-            let expected_isr_size = partition.replicas.len().max(spec.replicas.into());
+            let expected_isr_size = partition.replicas.len().max(replication_factor);
             partition.in_sync.len() < expected_isr_size
         };
-        let under_replicated_count = topic.partitions.iter().filter(is_under_replicated).count();
+        let under_replicated_count = topic.partitions.iter().filter(has_incomplete_isr).count();
         println!(
             "{:<32} {:>10} {:>9} {:>11} {leaderless_count:>10} {under_replicated_count:>16}",
             spec.name,
@@ -72,10 +73,10 @@ pub(super) fn list(metadata: &Metadata, as_json: bool) -> Result<(), Failure> {
 /// Describes the topic with this name, or all topics.
 pub(super) async fn describe(
     manager: &Arc<PartitionManager>,
-    name: Option<&str>,
+    requested_name: Option<&str>,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let names: Vec<String> = match name {
+    let names: Vec<String> = match requested_name {
         Some(name) => vec![name.to_owned()],
         None => manager
             .with_metadata(|metadata| metadata.topics().map(|(_, topic)| topic.spec.name.clone()).collect()),
@@ -97,10 +98,11 @@ pub(super) async fn describe(
                 });
             }
         }
-        if let Some(name) = name {
+        if let Some(name) = requested_name {
             let Some(description) = descriptions.first() else {
                 return Err(Failure(format!("topic {name:?} does not exist")));
             };
+            // A requested topic is printed as an object, and all topics as an array.
             if as_json {
                 return print_json(description);
             }
@@ -140,15 +142,15 @@ fn print_description(metadata: &Metadata, description: &TopicDescription) {
         "{:>9}  {:>6}  {:<16} {:<16} {:>5} {:>10} {:>10} {:>8}  leadership",
         "partition", "leader", "replicas", "in sync", "epoch", "start", "committed", "lag"
     );
-    for (number, partition) in topic.partitions.iter().enumerate() {
-        let partition_offsets = offsets.get(number).and_then(Option::as_ref);
+    for (partition_number, partition) in topic.partitions.iter().enumerate() {
+        let partition_offsets = offsets.get(partition_number).and_then(Option::as_ref);
         let offset_cell = |select_value: fn(&PartitionOffsets) -> u64| match partition_offsets {
             Some(offsets) => select_value(offsets).to_string(),
             None => "?".to_owned(),
         };
         let leader_change_cause = &partition.why;
         println!(
-            "{number:>9}  {:>6}  {:<16} {:<16} {:>5} {:>10} {:>10} {:>8}  {}{}",
+            "{partition_number:>9}  {:>6}  {:<16} {:<16} {:>5} {:>10} {:>10} {:>8}  {}{}",
             partition.leader.map_or("none".to_owned(), |leader| leader.to_string()),
             format_ids(&partition.replicas),
             format_ids(&partition.in_sync),
@@ -168,6 +170,7 @@ fn format_remarks(partition: &Partition) -> String {
     if let Some(reassignment) = &partition.reassignment {
         remarks += &format!("; moves to {}", format_ids(&reassignment.target));
     }
+    // `eligible` has the eligible leader replicas (ELR) of KIP-966, and `doubted` has its "last known ELR".
     if !partition.eligible.is_empty() {
         remarks += &format!("; eligible: {}", format_ids(&partition.eligible));
     }

@@ -49,6 +49,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
             // A commit that still waits for its result fails with the session.
             if state.commit_result.is_none() {
                 let failure = match &session_result {
+                    // The member has left without an error, and so has lost its partitions.
                     Ok(()) => GroupFailure::Lost,
                     Err(failure) => failure.clone(),
                 };
@@ -83,7 +84,8 @@ fn is_evicted(shared: &Shared, state: &State) -> bool {
 
 /// Takes part in the group for one session.
 async fn run_session(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
-    let lease_result = shared.positions.unprefixed_client().lease(shared.options.settings.lifetime).await;
+    let lease_lifetime = shared.options.settings.lifetime;
+    let lease_result = shared.positions.unprefixed_client().lease(lease_lifetime).await;
     let lease = lease_result.inspect_err(|error| shared.report_failure(error.clone().into()))?;
     shared.state().lags.clear();
     let manager = &shared.positions.manager;
@@ -163,9 +165,11 @@ impl SessionDriver<'_> {
                         return session_result;
                     }
                 }
-                let next_check_at = client.now() + PARTITION_COUNT_CHECK_INTERVAL;
-                let deadlines = [joined_group(state).deadline(), eviction_deadline].into_iter().flatten();
-                deadlines.fold(next_check_at, Ord::min)
+                let mut earliest = client.now() + PARTITION_COUNT_CHECK_INTERVAL;
+                for deadline in [joined_group(state).deadline(), eviction_deadline].into_iter().flatten() {
+                    earliest = earliest.min(deadline);
+                }
+                earliest
             };
             shared.application_wakeup.notify_one();
             tokio::select! {
@@ -196,7 +200,8 @@ impl SessionDriver<'_> {
         state: &mut State,
     ) -> ControlFlow<Result<(), GroupFailure>> {
         let shared = self.shared;
-        // The requests of this clone are still sent during a shutdown, so that the member can commit and leave.
+        // The requests of this clone are still sent during a shutdown, so that the member can commit and leave. The group's keys
+        // have the client's prefix already.
         let session = self.lease.session().clone_for_release();
         match output {
             GroupOutput::Scan(scan) => {
@@ -213,7 +218,11 @@ impl SessionDriver<'_> {
                 self.tasks
                     .spawn(boxed(async move { Ok(poll_group_keys(session.client(), watch_position).await) }));
             }
-            GroupOutput::Start { number: partition_number, token: fencing_token, position } => {
+            GroupOutput::Start {
+                number: partition_number,
+                token: fencing_token,
+                position: start_position,
+            } => {
                 let resume = Arc::default();
                 let memory_share = self.memory_share.clone();
                 let reader = PartitionReader {
@@ -222,7 +231,7 @@ impl SessionDriver<'_> {
                     fencing_token,
                     memory_share,
                 };
-                let task = self.tasks.spawn(boxed(reader.run(position, Arc::clone(&resume))));
+                let task = self.tasks.spawn(boxed(reader.run(start_position, Arc::clone(&resume))));
                 self.readers.insert(partition_number, ReaderHandle { task, resume });
                 shared.events.send(GroupEvent::Gained(partition_number));
             }
@@ -238,7 +247,7 @@ impl SessionDriver<'_> {
                 }
                 shared.events.send(GroupEvent::Lost(partition_number));
             }
-            GroupOutput::Committed(transacted) => state.commit_result = Some(Ok(transacted)),
+            GroupOutput::Committed(outcome) => state.commit_result = Some(Ok(outcome)),
             GroupOutput::Ended(result) => return ControlFlow::Break(result.map_err(session_failure)),
         }
         ControlFlow::Continue(())

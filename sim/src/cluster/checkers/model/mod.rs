@@ -1,4 +1,4 @@
-//! (Ours) One sequential model of the committed log, which decides what each call of a client may return.
+//! (Ours, not from a paper) A sequential model of the committed log, which decides what each call of a client may return.
 //!
 //! ```text
 //!   committed log ─► one State for each index ─┐
@@ -9,7 +9,7 @@
 //! A forced recovery or a restore begins a new *branch* of the log, with a new model.
 //!
 //! Topics, join tokens, timers, keys and sessions are implemented from the manual, independently of the library. The placement of
-//! partitions, the members and the access policy are the library's own types, which other rules check. Records are in logs of
+//! partitions, the members and the access policy are the library's own types, which other checkers verify. Records are in logs of
 //! their own, whose model is [`Records`](super::Records).
 
 mod accounts;
@@ -39,7 +39,7 @@ use crate::cluster::scenario::conditions::Program;
 
 /// The states of one branch of the log, and the claims about them.
 pub(super) struct Model {
-    /// The application that the run uses.
+    /// The state machine that the built-in application runs.
     program: Program,
     /// Index after which the branch begins. No earlier branch has reached it.
     base_index: LogIndex,
@@ -60,13 +60,14 @@ struct RecordedClaim {
     last_index: LogIndex,
 }
 
-/// What the other checkers know after a committed entry.
+/// What the other checkers have derived from the log up to a committed entry.
 pub(super) struct Replayed<'a> {
     /// `None` while an earlier entry is missing.
     pub(super) cluster_state: Option<&'a ClusterState>,
     /// The entry's command and result, if it is about the metadata.
     pub(super) metadata_command: Option<&'a Ordered>,
     pub(super) members: &'a Membership,
+    /// The checker of sessions and transactions.
     pub(super) coordination: Option<&'a Coordination>,
 }
 
@@ -130,14 +131,14 @@ impl Model {
 
     /// Checks all claims at the end of a branch. A verdict is `None` if it depends on a state that the model lacks.
     pub(super) fn check(&mut self, safety_checker: &StateMachineSafety) -> Vec<Option<Verdict>> {
-        // If a forced recovery has adopted the rows of the survivor's database, the ledger does not follow from the log.
+        // If a forced recovery has adopted the rows of the survivor's database, the accounts do not follow from the log.
         if safety_checker.adopted_database.is_none() {
             self.add_accounts(safety_checker);
         }
         self.claims.iter().map(|recorded| self.check_claim(&recorded.claim, recorded.last_index)).collect()
     }
 
-    /// Replays the commands of the ledger application, and sets `State::accounts` at each index.
+    /// Replays the commands of the built-in ledger (the test application), and sets `State::accounts` at each index.
     fn add_accounts(&mut self, safety_checker: &StateMachineSafety) {
         let mut accounts = Arc::new(Accounts::new(self.program));
         let mut commands = safety_checker.in_log_order().peekable();
@@ -156,10 +157,12 @@ impl Model {
     /// Checks a claim whose call returned when the longest log ended at `highest_log_index`. Returns `None` if a state is missing.
     fn check_claim(&self, claim: &Claim, highest_log_index: LogIndex) -> Option<Verdict> {
         let Claim { when, description, holds } = claim;
-        let range_since = |start: LogIndex| {
-            // `BIRTH` is the position of a cluster's initial snapshot, so the first entry follows it.
-            let first_index = start.max(BIRTH.index.next());
-            first_index.min(highest_log_index)..=highest_log_index
+        // `BIRTH` is the position of a cluster's initial snapshot.
+        let first_entry_index = BIRTH.index.next();
+        let range_since = |start_index: LogIndex| {
+            // The range is never empty, even if it would start after the end of all logs.
+            let first_index = start_index.max(first_entry_index).min(highest_log_index);
+            first_index..=highest_log_index
         };
         // The indexes of the states that may explain the claim.
         let candidate_indexes = match *when {
@@ -174,7 +177,7 @@ impl Model {
             // The first entry of a branch is empty, so its state also stands for the one at the base.
             When::InBranchOf(index) if index > self.base_index => range_since(self.base_index.next()),
             // The index belongs to an earlier branch, so any state so far may explain the claim.
-            When::InBranchOf(_) => range_since(BIRTH.index),
+            When::InBranchOf(_) => range_since(first_entry_index),
             When::Never => return self.check_never_holds(claim),
         };
         let (first_index, last_candidate_index) = candidate_indexes.into_inner();

@@ -1,6 +1,7 @@
 //! Drives one member, and checks its outputs and its table.
 //!
-//! A request on a stream is a [`Question`], its response is an [`Answer`], and a [`CallId`] links the two.
+//! A request on a stream is a [`Question`], its response is an [`Answer`], and a [`CallId`] links the two. Members are
+//! numbered by *slots*, and the member under test has slot 0.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -52,6 +53,7 @@ impl Driver {
         let mut rng = seed.stream("solo", 0);
         let config = config::random_config(&mut rng);
         let start_member = |config| {
+            // On its first start, a member remembers no epoch.
             let initial_state = Start { wall: WallSeconds(WALL_START_SECONDS), remembered: None, seed };
             Swim::start(config, initial_state, Instant::ORIGIN).expect("a valid configuration")
         };
@@ -98,7 +100,7 @@ impl Driver {
         self.handle(Input::Datagram { from, via: initial_record(from).address, bytes });
     }
 
-    /// Fires the next timer, late by `delay`. Some outputs may wait until after the next step.
+    /// Fires the next timer, late by `delay`. Half of the time, it takes only one output and leaves the others queued.
     pub(super) fn fire_timer(&mut self, delay: Duration) {
         let Some(deadline) = self.swim.deadline() else { return };
         self.now = self.now.max(deadline) + delay;
@@ -167,11 +169,13 @@ impl Driver {
         // The table holds the member itself even if its limit is 0.
         let table_size_max = self.config.members_max.max(1);
         assert!(self.swim.members().count() <= table_size_max, "the table exceeds its limit");
-        assert_eq!(self.swim.size(), self.live_members.len(), "the events disagree with the table");
+        let live_member_count = self.swim.size();
+        assert_eq!(live_member_count, self.live_members.len(), "the events disagree with the table");
         for id in &self.live_members {
             let member = self.swim.member(*id).expect("a live member is in the table");
             assert!(member.state.is_live(), "no event has reported {member:?}");
-            // A refutation needs a higher epoch, so the last generation must never be accepted.
+            // The generation is the upper half of an epoch. A refutation needs a higher epoch, so the highest generation must
+            // never be accepted.
             assert!(member.record.epoch.generation() < u32::MAX, "{member:?} cannot refute a claim");
             assert!(self.swim.metadata(*id).len() <= METADATA_MAX, "the metadata of {id} exceeds its limit");
         }
