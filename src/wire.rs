@@ -226,11 +226,12 @@ pub fn decode(buffer: &mut BytesMut) -> Result<Decoded, WireError> {
     if length > FRAME_BYTES_MAX {
         return Err(WireError::TooLong { length });
     }
-    if buffer.len() < HEADER_BYTES + length {
-        return Ok(Decoded::Incomplete { missing: HEADER_BYTES + length - buffer.len() });
+    let frame_length = HEADER_BYTES + length;
+    if buffer.len() < frame_length {
+        return Ok(Decoded::Incomplete { missing: frame_length - buffer.len() });
     }
-    let decoded = verify_and_decode_body(kind, &buffer[HEADER_BYTES..][..length], expected_checksum);
-    buffer.advance(HEADER_BYTES + length);
+    let decoded = verify_and_decode_body(kind, &buffer[HEADER_BYTES..frame_length], expected_checksum);
+    buffer.advance(frame_length);
     decoded
 }
 

@@ -23,9 +23,10 @@ use crate::swim::{self, State, Swim};
 /// Interval at which the metrics are updated.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Upper bound on the number of calls of [`CounterExporter::export`] in one update: one for each kind of refused Raft
-/// message, and up to 48 for all other counters.
-const TOTALS_MAX: usize = 48 + Refusal::ALL.len();
+/// Upper bound on the number of totals that one update exports, apart from those of refused Raft messages.
+const OTHER_TOTALS_MAX: usize = 48;
+/// Upper bound on the number of calls of [`CounterExporter::export`] in one update.
+const TOTALS_MAX: usize = Refusal::ALL.len() + OTHER_TOTALS_MAX;
 
 /// The gauges that have labels, and so cannot be reset by name alone. The group lag is reported by consumers, not by the node.
 const LABELED_GAUGES: [&str; 4] =
@@ -158,6 +159,7 @@ impl<S: StateMachine> Observer<S> for Meter {
         }
     }
 
+    /// Runs after the driver has drained the node's outputs.
     fn settled(&mut self, now: Instant, node: &Node<S>) {
         let is_inactive = node.halted().is_some() || node.has_left();
         let is_update_due = self.next_update_at.is_none_or(|next_update_at| next_update_at <= now);
@@ -188,7 +190,7 @@ impl Meter {
         } else if matches!(event, Event::Resigning { .. }) {
             counter!("rivven_resignations_total").increment(1);
         } else if let Event::Standing(SoftState { role, leader: Some(_), .. }) = event {
-            // The node's soft state has changed and names a leader, so the election is decided.
+            // `Standing` reports a change of Raft's soft state. That state names a leader, so the election is decided.
             let was_transfer_target = core::mem::take(&mut self.is_transfer_target);
             // A leadership transfer is not a failover.
             if *role == Role::Leader && !was_transfer_target {
@@ -237,14 +239,15 @@ fn export_node<S: StateMachine>(node: &Node<S>, counters: &mut CounterExporter<'
     if let Some(replicas) = node.replicas() {
         export_replicas(replicas, node.metadata());
     }
-    // A node may lack gossip. Its totals come last, so that the order of the other totals does not depend on that.
+    // Gossip is optional. Its totals come last, so that the other totals have the same positions with and without it.
     if let Some(swim) = node.gossip() {
         export_gossip(swim, counters);
     }
 }
 
 fn export_state_machine(status: &MachineStatus, session_count: usize) {
-    gauge!("rivven_diverged").set(flag_as_f64(status.difference.is_some()));
+    let has_diverged = status.difference.is_some();
+    gauge!("rivven_diverged").set(flag_as_f64(has_diverged));
     gauge!("rivven_address_conflicts").set(count_as_f64(status.address_conflicts.len()));
     gauge!("rivven_sessions").set(count_as_f64(session_count));
 }
@@ -278,6 +281,7 @@ fn export_health(health: &Health, counters: &mut CounterExporter<'_>) {
     gauge!("rivven_scrub_remaining_bytes").set(u64_as_f64(health.integrity.remaining_bytes));
     gauge!("rivven_damaged_batches").set(u64_as_f64(health.integrity.damaged_batches));
     counters.export(&counter!("rivven_repaired_batches_total"), health.integrity.repaired_batches);
+    // A state machine in memory has no database, and reports zeros.
     let database_usage = health.database.unwrap_or_default();
     gauge!("rivven_database_free_bytes").set(u64_as_f64(database_usage.free_bytes.unwrap_or_default()));
     gauge!("rivven_database_journal_bytes").set(u64_as_f64(database_usage.journal_bytes));
@@ -375,6 +379,7 @@ fn export_gossip(swim: &Swim, counters: &mut CounterExporter<'_>) {
 }
 
 fn export_replicas(replicas: &Replicas, metadata: &Metadata) {
+    // `leads` returns the leader epoch of a replica that is the leader.
     let leader_replicas = replicas.iter().filter(|(_, replica)| replica.leads().is_some());
     let mut leading_count = 0;
     let mut under_replicated_count = 0;

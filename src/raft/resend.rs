@@ -17,6 +17,8 @@
 //! The leader asks once per periodic heartbeat, at the follower's first heartbeat response after it. That includes
 //! responses that confirm a read, because under a constant read load every response does.
 //!
+//! The code uses the names of raft-rs: `raw` is its `RawNode`, and to *step* a message is to process it.
+//!
 //! # Outdated rejections
 //!
 //! A follower that misses one append rejects all that follow it, and each rejection would make the leader send
@@ -33,7 +35,7 @@ use super::message::{Body, Message};
 use crate::base::id::{LogIndex, NodeId};
 
 impl Raft {
-    /// Passes a message that the [guard](super::guard) has accepted to raft-rs.
+    /// Passes a peer's message to raft-rs, after the [guard](super::guard) has validated it.
     pub(super) fn step_peer_message(&mut self, from: NodeId, message: Message) {
         match message.body {
             Body::HeartbeatResponse { .. } => self.step_heartbeat_response(from, message),
@@ -51,7 +53,7 @@ impl Raft {
 
     fn step_heartbeat_response(&mut self, follower: NodeId, message: Message) {
         let is_first_since_heartbeat = self.record_heartbeat_response(follower);
-        if message.term.value() == self.raw.raft.term {
+        if self.is_of_current_term(&message) {
             self.clock.heartbeat_round.record_response(follower.value());
         }
         // Repeat an unanswered barrier once for each heartbeat, because it or its answer may have been lost.
@@ -73,7 +75,7 @@ impl Raft {
     }
 
     fn step_append_accepted(&mut self, follower: NodeId, accepted_index: LogIndex, message: Message) {
-        if message.term.value() == self.raw.raft.term {
+        if self.is_of_current_term(&message) {
             self.remove_answered_barrier(follower, accepted_index);
         }
         self.step_raft_rs(follower, message);
@@ -82,7 +84,7 @@ impl Raft {
 
     /// Drops an outdated rejection. At the first rejection of pipelined appends, sends a barrier after them.
     fn step_append_rejected(&mut self, follower: NodeId, rejected_index: LogIndex, message: Message) {
-        if message.term.value() != self.raw.raft.term {
+        if !self.is_of_current_term(&message) {
             self.step_raft_rs(follower, message);
             return;
         }
@@ -105,6 +107,10 @@ impl Raft {
         self.step_raft_rs(follower, message);
     }
 
+    fn is_of_current_term(&self, message: &Message) -> bool {
+        message.term.value() == self.raw.raft.term
+    }
+
     fn step_raft_rs(&mut self, from: NodeId, message: Message) {
         // The only error is a message from a non-member, and the guard has rejected those.
         let _ = self.raw.step(message.into_raft(from));
@@ -117,7 +123,7 @@ impl Raft {
         }
     }
 
-    /// Removes the follower's barrier if a response for `response_index` answers it or a later append.
+    /// Removes the follower's barrier if its response, which names `response_index`, is to the barrier or to a later append.
     fn remove_answered_barrier(&mut self, follower: NodeId, response_index: LogIndex) {
         if self.append_barriers.get(&follower).is_some_and(|barrier_index| *barrier_index <= response_index) {
             self.append_barriers.remove(&follower);
@@ -135,8 +141,9 @@ impl Raft {
     /// Records a follower's response. Returns whether it is the first since the last periodic heartbeat.
     fn record_heartbeat_response(&mut self, follower: NodeId) -> bool {
         let heartbeat_at = self.clock.last_heartbeat_at(&self.raw);
-        let previous_heartbeat_at = self.answered_heartbeat_at.insert(follower, heartbeat_at);
-        previous_heartbeat_at != Some(heartbeat_at)
+        // The time of a heartbeat identifies it.
+        let last_answered_heartbeat_at = self.answered_heartbeat_at.insert(follower, heartbeat_at);
+        last_answered_heartbeat_at != Some(heartbeat_at)
     }
 
     /// Keeps raft-rs from sending entries to a follower whose replication is paused until it answers an append.
@@ -194,9 +201,8 @@ impl Raft {
     /// In the state `Probe`, sends the one append in flight again if the follower's log ends just before its entries.
     fn resend_probe_if_lost(&mut self, follower: NodeId, accepted_index: LogIndex) {
         let Some(progress) = self.progress_mut(follower) else { return };
-        let is_lost =
-            progress.state == ProgressState::Probe && progress.next_idx == accepted_index.value() + 1;
-        if is_lost && progress.paused {
+        let is_probe_in_flight = progress.state == ProgressState::Probe && progress.paused;
+        if is_probe_in_flight && progress.next_idx == accepted_index.value() + 1 {
             progress.paused = false;
             self.raw.raft.send_append(follower.value());
         }

@@ -1,4 +1,7 @@
 //! [`Kernel`]: the part of a host that its supervisor shares with its sockets and files.
+//!
+//! The *program* is the application's code on the host. The [`Site`] holds what all hosts share: the seed, the network and
+//! the faults.
 
 use core::time::Duration;
 use std::sync::Mutex;
@@ -45,15 +48,16 @@ struct State {
     device: Option<Device>,
     /// A throwaway copy of the files, for the destructors of a process that has crashed.
     scratch_folder: Option<SimFolder>,
+    /// Whether the program has ever changed a file.
     has_changed_files: bool,
     crash_trigger: Option<CrashTrigger>,
     latency_rng: Stream,
 }
 
-/// A crash that waits for a change of a file.
+/// A scheduled crash, which happens in the middle of a later change of a file.
 #[derive(Clone, Copy)]
 pub(super) struct CrashTrigger {
-    /// The crash mode, which decides which unsynced writes survive.
+    /// Decides which unsynced writes survive.
     pub(super) cut: CrashMode,
     /// Whether the countdown starts only when a file is created, truncated, renamed or removed. Otherwise, frequent appends would
     /// attract almost all crashes.
@@ -129,7 +133,6 @@ impl Kernel {
     pub(super) fn random_latency(&self, site: &Site, operation: DiskOperation) -> Duration {
         let latency_max_ms = match operation {
             DiskOperation::Sync => {
-                // This is `None` unless the host has a `SlowSync` fault.
                 let slow_sync_max_ms = lock(&site.node_faults).extra_sync_millis_max(self.id);
                 slow_sync_max_ms.unwrap_or(SYNC_LATENCY_MAX_MS)
             }

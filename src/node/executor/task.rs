@@ -29,7 +29,7 @@ pub(in crate::node) enum ExecutorTask {
         /// A copy of the sessions and other cluster state that decide which effects each entry has.
         dry_run: DryRun,
         entries: Vec<Entry>,
-        /// The index before `entries`, if a waiting query needs to know which keys they change.
+        /// The index after which the changed keys are reported, which is the one before `entries`. `None` if no query watches keys.
         watched_after: Option<LogIndex>,
     },
     /// Answers read-only calls, until the answers together reach `answer_bytes_max`.
@@ -39,11 +39,11 @@ pub(in crate::node) enum ExecutorTask {
         capabilities: QueryCapabilities,
         answer_bytes_max: usize,
     },
-    /// Hashes a small state.
+    /// Hashes the state, for the divergence check of a small state.
     HashState(HashOptions),
-    /// Copies the state.
+    /// Takes an immutable copy of the state, with [`StateMachine::freeze`].
     Freeze,
-    /// Copies the state, and prepares to hash its database rows, for the divergence check of a large state.
+    /// Like `Freeze`, and also prepares to hash the database rows, for the divergence check of a large state.
     Audit,
     /// Restores this snapshot.
     Restore(Bytes),
@@ -64,7 +64,7 @@ pub(in crate::node) struct Results {
 }
 
 impl ExecutorTask {
-    /// Carries the task out. It asks `should_continue` before each entry or read-only call but the first.
+    /// Runs the task. Before each entry or read-only call except the first, it stops if `should_continue` returns `false`.
     ///
     /// Returns the number of entries or read-only calls that are done, or 1 for any other task.
     pub(in crate::node) fn run(
@@ -105,8 +105,8 @@ impl ExecutorTask {
                 1
             }
             ExecutorTask::Restore(snapshot) => {
-                let is_initial = false;
-                let restore_result = restore(machine, &snapshot, is_initial);
+                let is_initial_snapshot = false;
+                let restore_result = restore(machine, &snapshot, is_initial_snapshot);
                 // Any key may have changed, so the keys are not requested.
                 let watched_after = None;
                 results.change_summary =
@@ -170,7 +170,7 @@ fn call_read_only(
 ) -> usize {
     match call {
         ReadOnlyCall::Query(query) => {
-            // This adds the caller, and how far a long poll has seen the changes.
+            // This adds the caller, and the index up to which a long poll has seen the changes.
             let query_context = query.complete_context(context);
             let outcome = calls::query(machine, &query_context, &query.bytes, capabilities);
             let length = if let QueryOutcome::Answer(answer) = &outcome { answer.len() } else { 0 };
@@ -185,13 +185,15 @@ fn call_read_only(
     }
 }
 
-/// Restores the state machine from a snapshot, and returns the cluster state in it. For `is_initial`, see [`calls::restore`].
+/// Restores the state machine from a snapshot, and returns the cluster state in it.
+///
+/// `is_initial_snapshot` says that it is the first snapshot of a cluster, for which [`calls::restore`] may ignore an error.
 pub(super) fn restore(
     machine: &mut dyn StateMachine,
     snapshot: &[u8],
-    is_initial: bool,
+    is_initial_snapshot: bool,
 ) -> Result<ClusterState, RestoreFailure> {
     let (cluster_state, machine_state) = ClusterState::restore(snapshot).map_err(RestoreFailure::Error)?;
-    calls::restore(machine, cluster_state.version(), machine_state, is_initial)?;
+    calls::restore(machine, cluster_state.version(), machine_state, is_initial_snapshot)?;
     Ok(cluster_state)
 }

@@ -26,7 +26,9 @@ pub struct Owner {
 ///
 /// # Contract
 ///
-/// A *batch* in this section is a [`WriteBatch`]. Raft's safety depends on the first four rules.
+/// A *batch* is a [`WriteBatch`], while a *record batch* is a [`Batch`] in the log of a partition.
+///
+/// Raft's safety depends on the first four rules.
 ///
 /// - **Durability.** Once [`write`](Storage::write) returns `Ok`, the batch survives a crash or power loss.
 /// - **Atomicity.** After a crash, [`recover`](Storage::recover) finds either all of a batch or none of it.
@@ -62,7 +64,7 @@ pub trait Storage: Send {
     /// Apply the fields in this order:
     ///
     /// 1. `snapshot` replaces the stored snapshot and the whole Raft log.
-    /// 2. `compact` replaces the stored snapshot and the entries up to its position.
+    /// 2. `compact` is also a snapshot. It replaces the stored snapshot, and only the entries up to its position.
     /// 3. `entries` replace the log from the index of the first entry onward.
     /// 4. `logs` change the partition logs, in order.
     ///
@@ -91,7 +93,7 @@ pub trait Storage: Send {
     ///
     /// `logs` describes the partition logs, without their records.
     ///
-    /// The batches of one log come in order, but the logs may be interleaved. A batch whose `records` are empty stands for
+    /// The record batches of one log come in order, but the logs may be interleaved. One whose `records` are empty stands for
     /// records that are damaged. The default implementation [reads](Storage::read) one log after the other.
     ///
     /// # Errors
@@ -121,7 +123,7 @@ pub trait Storage: Send {
         Ok(())
     }
 
-    /// Verifies a part of the store, replaces damaged records, or measures the space for records.
+    /// Scrubs a part of the store, repairs damaged records, or measures the space for records, as `task` requests.
     ///
     /// The default implementation declines. Damage is then found only by reads and never repaired, and the space counts as
     /// unlimited.
@@ -157,7 +159,7 @@ pub trait Storage: Send {
 
     /// Checks whether a disk that was [full](crate::partition::log::Room) has free space again.
     ///
-    /// Called every few seconds while the disk is full. Return `true` only once for each time that space returns. The default
+    /// Called every few seconds while the disk is full. Return `true` only once each time that space is freed. The default
     /// implementation returns `false`, so only deletions or a restart end the disk-full state.
     fn regains_room(&mut self) -> bool {
         false
@@ -182,8 +184,8 @@ pub trait Storage: Send {
 
     /// Returns a saver that stores snapshots on another thread, concurrently with writes.
     ///
-    /// Called once for each start of a node. With a saver, the node saves snapshots in jobs, not with [`Storage::save`]. The default
-    /// implementation returns `None`, so saving a snapshot delays writes.
+    /// Called once for each start of a node. With a saver, the node saves snapshots in background jobs, not with [`Storage::save`].
+    /// The default implementation returns `None`, so saving a snapshot delays writes.
     fn detach_saver(&mut self) -> Option<Box<dyn SnapshotSaver>> {
         None
     }

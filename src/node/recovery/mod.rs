@@ -25,6 +25,8 @@
 //!   start   (with it)                     applies all of them ─► snapshot at 7340032 │
 //! ```
 //!
+//! A *mark* is an entry at the end of a stopped node's log that carries an instruction for its next start.
+//!
 //! The first write after startup replaces the first form with the second. If the process crashes before that, the next
 //! start repeats the work. The node sends nothing until that write is durable, so no other node ever sees the mark.
 //! That snapshot also begins the next generation of the cluster's [lineage](crate::cluster_state::lineage).
@@ -168,12 +170,14 @@ impl Durable {
         self.check(source)?;
         let mut snapshot = self.snapshot.clone().ok_or(StartError::SnapshotMissing)?;
         let new_boot_id = self.replacement_boot_id(node, &snapshot, wall_clock)?;
+        // A *generation* is the life of a cluster between two forced recoveries.
         let superseded = self.superseded();
         // If a later generation has stopped this node, the last entry is the mark that says so. It is dropped.
         let kept_count = if superseded.is_some() { self.entries.len() - 1 } else { self.entries.len() };
         let mut entries = self.entries[..kept_count].to_vec();
         let old_membership = remove_other_members(&mut snapshot, &mut entries, node);
         let last_position = entries.last().map_or(snapshot.at, |entry| entry.at);
+        // The default is the earliest generation, which constrains nothing.
         let superseding_generation =
             superseded.map(|superseded| superseded.by.generation()).unwrap_or_default();
         // The generation that has stopped this node may have leapt by a clock that was ahead of this one.
@@ -215,9 +219,9 @@ impl Durable {
         })
     }
 
-    /// Returns a new boot number for a node that has lost its own, as in a restore from a backup. `None` if it still has one.
+    /// Returns a new boot ID for a node that has lost its own, as in a restore from a backup. `None` if it still has one.
     ///
-    /// The number is higher than those of all earlier processes of the node, one of which may be registered in the metadata.
+    /// The ID is higher than those of all earlier processes of the node, one of which may be registered in the metadata.
     fn replacement_boot_id(
         &self,
         node: NodeId,
@@ -247,8 +251,9 @@ impl ForcedRecovery {
         self
     }
 
-    /// Returns a lineage that the cluster [continues](Lineage::continues) after this recovery of `node`, and that it does not
-    /// continue without it. Returns `None` below feature level 6.
+    /// Returns a lineage that shows whether this recovery of `node` has been carried out.
+    ///
+    /// The cluster [continues](Lineage::continues) that lineage only after the recovery. Returns `None` below feature level 6.
     #[must_use]
     pub fn lineage(&self, node: NodeId) -> Option<Lineage> {
         let entries = &self.batch.entries;
@@ -261,7 +266,7 @@ impl ForcedRecovery {
         cluster_state.lineage()
     }
 
-    /// Returns the restrictions and revocations that the recovery keeps, or `None` if the state cannot be decoded.
+    /// Returns the access policy (restrictions and revocations) that the recovery keeps, or `None` if the state cannot be decoded.
     #[must_use]
     pub fn policy(&self) -> Option<Policy> {
         let snapshot = self.batch.snapshot.as_ref()?;
@@ -309,6 +314,7 @@ pub(super) fn complete(
     // A recovery also applies entries that are not known to be committed.
     let includes_uncommitted = resume_index.is_some();
     check_log_versions(rules, &recovered_log, includes_uncommitted)?;
+    // A planned recovery has left this node as the only member, and has written a resume mark.
     let is_only_member = recovered_log.snapshot.membership.members().eq([own_id]);
     if !is_only_member {
         return Ok(recovered_log);
@@ -352,6 +358,7 @@ pub(super) fn complete(
     let snapshot = Snapshot { at, membership: snapshot.membership, state };
     let hard_state = HardState { commit: resume_index, ..hard_state };
     let new_log = Recovered { snapshot, hard_state, entries: Vec::new() };
+    // This puts the new log into the first write. The gate holds back outgoing messages until a write is durable.
     cx.gate.add_state_after_recovery(&new_log);
     Ok(new_log)
 }
@@ -374,7 +381,7 @@ fn remove_other_members(snapshot: &mut Snapshot, entries: &mut [Entry], survivor
     old_membership
 }
 
-/// Continues with the rows of a database that replaying the log, up to `last_position`, has not reproduced.
+/// Accepts the rows of the database as the state, if replaying the log up to `last_position` has not reproduced them.
 ///
 /// Returns the index up to which those rows are current, or `None` if the replay has reached them.
 fn adopt_database_rows(
@@ -391,8 +398,8 @@ fn adopt_database_rows(
     {
         let later_rules = RulesInForce::new(name, database.version());
         rules.check(&later_rules)?;
-        let command = ControlEntry::InForce(later_rules).seal(cluster_state.time());
-        apply_all(cluster_state, &[Entry::of_command(last_position, command)], machine)?;
+        let encoded_activation = ControlEntry::InForce(later_rules).seal(cluster_state.time());
+        apply_all(cluster_state, &[Entry::of_command(last_position, encoded_activation)], machine)?;
     }
     // Such rows have also seen a later cluster time, which must stay monotonic.
     cluster_state.advance_to(ClusterTime::at_or_after(database.time()));

@@ -1,7 +1,7 @@
 //! Direct moves: an empty slot is filled by a node below its quota, or a replica moves to one.
 //!
 //! In the [`PlacementTable`], a *row* is a partition, a *slot* is one of its replicas, and a node is a `u32` index.
-//! A node's *deficit* is the number of replicas by which it is below its quota.
+//! A node's *quota* is its share of all replicas by weight, and its *deficit* is the number of replicas by which it is below that.
 //!
 //! Each direct move costs one copy, which is the minimum. Of the racks that may take the replica, the one with the
 //! largest deficit is chosen, which keeps the rest feasible (Gale 1957, Ryser 1957: largest first). In that rack, the
@@ -15,6 +15,7 @@
 use core::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+// `place` is only a bit mixer, MurmurHash3's finalizer.
 use super::super::hash::{self, place as scramble};
 use super::quota::Quotas;
 use super::table::{NO_NODE, PlacementTable, Row, fixed_point_ratio};
@@ -110,7 +111,7 @@ fn fill_vacancies(
     unfilled_vacancies
 }
 
-/// A slot whose replica may move to another node. The fields are compared in order, and the greatest slot moves first.
+/// A slot whose replica may move to another node. The fields are compared in order, and the greatest value moves first.
 #[derive(Clone, Eq, Ord, PartialEq, PartialOrd)]
 struct MovableSlot {
     /// Position of its replica among those of the same topic on its node, from 1.
@@ -211,7 +212,7 @@ impl NodesBelowQuota {
             .or_else(|| self.reserve_among(table, quotas, row, source_node, any_node))
     }
 
-    /// Does the same as [`reserve`](Self::reserve), but only among the nodes for which `is_allowed` is true.
+    /// Chooses a node among those for which `is_allowed` is true, and adds the replica to the node's load in `quotas`.
     fn reserve_among(
         &mut self,
         table: &PlacementTable<'_>,
@@ -332,6 +333,7 @@ struct AllTopicCounts {
 
 impl AllTopicCounts {
     fn of(table: &PlacementTable<'_>, nodes_below_quota: &NodesBelowQuota) -> AllTopicCounts {
+        // Rows are sorted by topic, so the last row has the highest topic index.
         let topic_count = table.rows.last().map_or(0, |row| to_usize(row.topic_index) + 1);
         let mut topic_counts = AllTopicCounts {
             counts: SortedMap::new(),

@@ -50,7 +50,7 @@ struct ConnectionState {
     writer_queue: WriterQueue,
     /// Generation of the client's certificate in the handshake. Each renewal begins a new generation.
     certificate_generation: u64,
-    /// Raises its signal when the last stream is dropped, which ends the tasks that would keep the connection open.
+    /// Sets its signal to `true` when the last stream is dropped, which ends the tasks that would keep the connection open.
     unused_guard: SetOnDrop<bool>,
 }
 
@@ -64,7 +64,7 @@ struct StreamState {
     space_waiters: tokio::sync::Mutex<()>,
     /// Wakes the caller that holds `space_waiters`.
     space_freed: Notify,
-    /// Time at which the last chunk of a long reply has arrived.
+    /// Time at which the latest chunk of a long reply arrived.
     last_progress_at: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -73,7 +73,8 @@ struct StreamState {
 struct PendingRequests {
     /// Whether the stream accepts no more requests.
     is_closed: bool,
-    /// Whether the node has ended the stream with a goodbye, which means that it has not read the requests that are still pending.
+    /// Whether the node has ended the stream with a *goodbye*, like HTTP/2's GOAWAY. It has then not read the requests
+    /// that are still pending.
     has_received_goodbye: bool,
     last_request_id: u64,
     /// Encoded requests that wait for the writer.
@@ -90,6 +91,7 @@ impl RequestStream {
         certificate_generation: u64,
     ) -> Result<RequestStream, DialError> {
         let writer_queue = WriterQueue::default();
+        // The signal says whether the connection is unused.
         let unused_guard = Signal::new(false).set_on_drop(true);
         let connection_state = ConnectionState {
             connection: connection.clone(),
@@ -162,7 +164,7 @@ impl RequestStream {
         lock(&self.inner.state.pending).reply_senders.len()
     }
 
-    /// Returns the time at which the last chunk of a long reply has arrived.
+    /// Returns the time at which the latest chunk of a long reply arrived.
     pub(super) fn last_progress_at(&self) -> Option<Instant> {
         *lock(&self.inner.state.last_progress_at)
     }
@@ -207,7 +209,7 @@ impl RequestStream {
         pending.last_request_id += 1;
         let id = pending.last_request_id;
         let was_buffer_empty = pending.unwritten_frames.is_empty();
-        // On a request beyond `REQUEST_BYTES_MAX`, a node would close the connection, with all other requests on it.
+        // A request that exceeds `REQUEST_BYTES_MAX` would make the node close the connection, and so fail all other requests.
         let encode_result =
             Frame::Request { id, request }.encode_into(&mut pending.unwritten_frames, REQUEST_BYTES_MAX);
         if let Err(error) = encode_result {
@@ -305,7 +307,7 @@ impl StreamState {
                 is_closed = pending.is_closed;
             }
             self.space_freed.notify_one();
-            let is_still_open = writer.write_batch(&mut batch).await.unwrap_or(false);
+            let is_still_open = matches!(writer.write_batch(&mut batch).await, Ok(true));
             if !is_still_open {
                 self.close();
                 return;

@@ -1,7 +1,7 @@
 //! The simulated [`TcpListener`] and [`TcpStream`].
 //!
-//! A task can still be polled once after a simulated crash of its process. So accepting, reading and writing first call
-//! `unwind_if_interrupted`, which unwinds such a task.
+//! A task can still be polled once after a simulated crash of its process. So accepting, reading and writing first ask the
+//! run's `journal`, which knows of such a crash, to unwind the task.
 
 use core::fmt;
 use core::future::poll_fn;

@@ -58,12 +58,14 @@ use crate::kit::linearizability::RegisterCall;
 ///         Counter(0)
 ///     }
 ///
-///     fn call(&self, _memory: &mut (), _ticket: Ticket, choices: &mut Stream) -> Call {
-///         if choices.chance(1, 2) { Call::Command("increment".into()) } else { Call::Query("value".into()) }
+///     fn call(&self, _memory: &mut (), _ticket: Ticket, rng: &mut Stream) -> Call {
+///         if rng.chance(1, 2) { Call::Command("increment".into()) } else { Call::Query("value".into()) }
 ///     }
 /// }
 ///
-/// /// Runs a scenario. `contain` reports a panic as a violation, so that it can be shrunk too.
+/// /// Runs a scenario on sans-IO nodes, in the *pure* world.
+/// ///
+/// /// `contain` catches a panic and reports it as a violation, so that the scenario can be shrunk.
 /// fn run(scenario: &Scenario) -> Report {
 ///     world::contain(|report| *report = pure::run(scenario.clone(), Increments, Options::default()))
 /// }
@@ -89,7 +91,7 @@ pub trait Application: Clone {
 
     /// Returns the number of releases of the application. The default is 1.
     ///
-    /// If there are several, all nodes start with the first release, and are upgraded in random order, one release at
+    /// If there are several releases, all nodes start with the first release, and are upgraded in random order, one release at
     /// a time.
     fn releases(&self) -> u16 {
         1
@@ -144,7 +146,7 @@ pub trait Application: Clone {
 
     /// Interprets a call as a read, write or compare-and-set of a register, or returns `None` if it is none of these.
     ///
-    /// `answer` is `None` if the client has received none. The simulator can check the history of each register for
+    /// `answer` is `None` if the client has received no response. The simulator can check the history of each register for
     /// linearizability, without trusting the order of the log. It also decodes these operations in an exported history.
     fn register(&self, _call: &Call, _answer: Option<&[u8]>) -> Option<RegisterCall> {
         None
@@ -165,13 +167,13 @@ pub trait Application: Clone {
         false
     }
 
-    /// Returns whether this is the simulator's built-in application, of whose state the checkers have a model.
+    /// Returns whether this is the simulator's built-in application, whose state the checkers model.
     #[doc(hidden)]
     fn is_built_in(&self) -> bool {
         false
     }
 
-    /// Returns the time at which extra clients send a burst of commands, if they do. Only the built-in application has them.
+    /// Returns the time of a burst of commands from extra clients, if there is one. Only the built-in application has such clients.
     #[doc(hidden)]
     fn burst_at_ms(&self) -> Option<u64> {
         None
@@ -187,7 +189,7 @@ pub trait Application: Clone {
 
     /// Returns a command that stores `value` in a part of the state that no answer depends on, and that is initially 0.
     ///
-    /// In some runs, the fault `divergence` applies it on only one node, so that the states differ while all answers agree.
+    /// In some runs, the fault `divergence` applies the command on only one node, so that the states differ while all answers agree.
     /// By default there is no such command.
     fn silent_command(&self, _value: u64) -> Option<Bytes> {
         None

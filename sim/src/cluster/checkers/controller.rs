@@ -1,7 +1,9 @@
-//! KIP-631, the controller: it does not repeat a command that still waits in the log. (Ours: it completes each plan.)
+//! The controller (KIP-631) does not repeat a command that still waits in the log, and completes each reassignment plan.
 //!
 //! A *plan* is a set of [`Change`]s, each of which moves one partition from one list of replicas to another. An [`Ordered`] is a
-//! committed metadata command with its result. This checker also verifies the rules for node registrations and the feature level.
+//! committed metadata command, with its log position (`at`), its result (`answer`) and what it has changed (`deltas`).
+//!
+//! This checker also verifies the rules for node registrations and the feature level.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -26,7 +28,7 @@ const UNAPPLIED_DUPLICATES_MAX: usize = 4;
 /// Follows the committed metadata commands.
 #[derive(Default)]
 pub struct Controller {
-    /// Applied index of the leader of a term when its log first reached an index.
+    /// For each term and last log index of a leader, its applied index when its log first ended there.
     applied_at_append: SortedMap<(Term, LogIndex), LogIndex>,
     /// Token that identifies the disk with which each node has last registered.
     disk_tokens: SortedMap<NodeId, Token>,
@@ -127,6 +129,7 @@ impl Controller {
     /// Checks that the controller has not appended a command too often while its earlier duplicates were not applied.
     fn check_repetition(&mut self, committed: &Ordered) -> Verdict {
         let Ordered { at: position, command, .. } = committed;
+        // A fence for a failed disk does not come from the controller.
         let is_from_controller = matches!(command, Command::UnfenceNode { .. } | Command::FinishPlan { .. })
             || matches!(command, Command::FenceNode { reason, .. } if *reason != FenceReason::Disk);
         if !is_from_controller {
@@ -157,7 +160,7 @@ impl Controller {
     /// Returns the index that the leader had applied when it appended an entry, if that was observed.
     fn applied_index_at_append(&self, position: Position) -> Option<LogIndex> {
         // One step can append several entries, and only its last index is recorded.
-        let ((term, _), applied_index) =
+        let ((term, _last_index), applied_index) =
             self.applied_at_append.range((position.term, position.index)..).next()?;
         (*term == position.term).then_some(*applied_index)
     }
@@ -186,6 +189,7 @@ impl Controller {
     /// Checks that a plan does not finish while one of its changes could still start.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others concern no plan")]
     fn check_plan(&mut self, committed: &Ordered, metadata: &Metadata) -> Verdict {
+        // A partition that has changed in any way no longer has a pending change.
         for delta in &committed.deltas {
             if let Delta::Partition(id) = delta {
                 self.pending_changes.remove(id);
@@ -219,7 +223,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Returns whether a plan may leave out a change, even if that could start.
+    /// Returns whether a plan may leave out a change, even one that could start.
     fn may_skip(&self, change: &Change) -> bool {
         let is_excluded = |node: NodeId| {
             self.unsuitable_nodes.contains(&node.value()) || self.suspended_nodes.contains(&node)
@@ -288,6 +292,7 @@ fn isr_expansion(
         leader_epoch: partition_state.leader_epoch,
         epoch: partition_state.epoch,
         in_sync: vec![(leader, leader_node_epoch), (follower, follower_node_epoch)],
+        // The leader has completed its recovery (KIP-704), and does not force a new partition epoch.
         is_recovered: true,
         voids_earlier: false,
     })
@@ -297,7 +302,7 @@ fn added_replicas(change: &Change) -> impl Iterator<Item = NodeId> {
     change.to.iter().copied().filter(|node| !change.from.contains(node))
 }
 
-/// Checks that a change is still to be made, and that nothing is in its way.
+/// Returns whether a change is still pending, its partition is fully replicated, and its target nodes are available.
 fn can_start(change: &Change, metadata: &Metadata) -> bool {
     let is_available = |node: &NodeId| {
         metadata

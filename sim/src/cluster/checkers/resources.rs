@@ -1,7 +1,7 @@
-//! (Ours, resources) Queues, batches, steps and disks stay within their limits.
+//! (Ours) Queues, batches, steps and disks stay within their limits.
 //!
-//! The limits of disks are the documented formulas. The others are generous, and separate unbounded growth from a short
-//! peak.
+//! The limits on disk usage are the documented formulas. The other limits are generous, so that they catch unbounded growth but
+//! not a short peak.
 
 use rivven_cluster::effort;
 use rivven_cluster::knobs::Knob;
@@ -18,10 +18,10 @@ const BATCH_BYTES_MAX: usize = 33 * 1024 * 1024;
 /// Maximum work of one step, in units of [`effort::UNIT`]: about 20 ms.
 const EFFORT_MAX: u64 = 200_000;
 
-/// Default for the bytes by which readers may keep a journal above its target size. A run may lower it with a knob.
+/// Bytes by which readers may keep a journal above its target size, unless the run lowers this with [`Knob::ReaderBytes`].
 const READER_RETAINED_BYTES: usize = 16 * 1024 * 1024;
 
-/// Segments of deleted records that need not be reclaimed, beyond the size of the retained records.
+/// Deleted records may stay on disk up to the size of the retained records, plus this many segments.
 const UNRECLAIMED_SEGMENTS: u64 = 3;
 /// Lowest allowance for the active segment and the preallocated ones.
 const PREALLOCATED_SEGMENTS_MIN: u64 = 9;
@@ -37,7 +37,7 @@ pub(crate) struct LogUsage {
     pub(crate) record_bytes: u64,
     /// Size of the state in a snapshot.
     pub(crate) state_bytes: u64,
-    /// Size of the entries after which a snapshot is due.
+    /// The snapshot threshold: the size of the Raft entries after which a snapshot is due.
     pub(crate) snapshot_bytes: u64,
     /// Size of a segment.
     pub(crate) segment_bytes: u64,
@@ -73,9 +73,11 @@ pub(super) fn check_effort(node: u64, effort_units: u64) -> Verdict {
 /// Checks the bytes by which the journal of a disk-backed state machine exceeds its target size. `sent_bytes` is how much of its
 /// state the node has sent to other nodes.
 pub(super) fn check_journal(node: u64, excess_bytes: u64, sent_bytes: u64) -> Verdict {
-    // A state transfer may retain what was sent, and as much again for the row that follows each chunk.
+    // A state transfer is a reader, too. It may retain the bytes that were sent, and as many again for the database row that
+    // follows each chunk.
     let transfer_bytes = 2 * sent_bytes;
-    let limit_bytes = to_u64(Knob::ReaderBytes.or(READER_RETAINED_BYTES)) + transfer_bytes;
+    let reader_bytes = to_u64(Knob::ReaderBytes.or(READER_RETAINED_BYTES));
+    let limit_bytes = reader_bytes + transfer_bytes;
     if excess_bytes <= limit_bytes {
         return Ok(());
     }
@@ -99,6 +101,7 @@ pub(super) fn check_directory(node: u64, usage: LogUsage) -> Verdict {
     } = usage;
     // The Raft log grows until a snapshot is due, or to twice the state if that is larger.
     let raft_log_bytes = snapshot_threshold_bytes.max(2 * state_bytes).next_multiple_of(segment_bytes);
+    // Deleted records may take as much space as the retained ones.
     let unreclaimed_bytes = record_bytes + UNRECLAIMED_SEGMENTS * segment_bytes;
     // A simulated segment holds only a few writes, so up to half of it stays unused.
     let filled_segment_bytes = 2 * (record_bytes + unreclaimed_bytes + raft_log_bytes);

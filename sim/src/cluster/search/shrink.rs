@@ -1,4 +1,7 @@
 //! [Shrinks](crate::kit::search::shrink) the scenario of a cluster.
+//!
+//! A scenario consists of a [`Shape`], which has the parameters of the cluster and its workload, and of faults. A [`Window`] is one
+//! fault with its start and end.
 
 use core::time::Duration;
 
@@ -60,7 +63,7 @@ fn violation_of(report: Report, rule: Rule) -> Option<(Violation, Duration)> {
 
 /// Finds out which faults a violation needs, by rerunning the scenario without each of them in turn.
 ///
-/// Returns each fault (a [`Window`] of the plan) with the violation that occurs without it, if any.
+/// Returns each fault with the violation that occurs without it, if any.
 pub fn blame(scenario: &Scenario, run: &dyn Fn(&Scenario) -> Report) -> Vec<(Window, Option<Violation>)> {
     let reruns = scenario.faults.iter().map(|window| {
         let mut reduced_scenario = scenario.clone();
@@ -78,7 +81,9 @@ impl Shrink for Scenario {
         |scenario| {
             with_shape_change(scenario, |shape| shape.coordinators = shape.coordinators.saturating_sub(1))
         },
+        // No consumer group.
         |scenario| with_shape_change(scenario, |shape| shape.group_members = 0),
+        // One client fewer, but at least one.
         |scenario| {
             with_shape_change(scenario, |shape| shape.clients = shape.clients.saturating_sub(1).max(1))
         },
@@ -90,37 +95,42 @@ impl Shrink for Scenario {
                 shape.stall_micros = 0;
             })
         },
-        // No pause of the workload, idle compaction, producer with a short timeout, or flight recorder.
+        // Fewer optional activities.
         |scenario| {
             with_shape_change(scenario, |shape| {
-                shape.rest = None;
-                shape.tidies = false;
-                shape.has_hasty_producer = false;
-                shape.records_flights = false;
+                shape.rest = None; // No pause of the workload.
+                shape.tidies = false; // No compaction while idle.
+                shape.has_hasty_producer = false; // No producer with a short timeout.
+                shape.records_flights = false; // No flight recorder.
             })
         },
-        // No invalid requests, node that an operator adds, or gossip address of `0.0.0.0`.
+        // No unusual use of the library.
         |scenario| {
             with_shape_change(scenario, |shape| {
-                shape.blunders = false;
-                shape.adds_by_hand = false;
-                shape.gossips_at_wildcard = false;
+                shape.blunders = false; // No invalid requests.
+                shape.adds_by_hand = false; // No node that an operator adds.
+                shape.gossips_at_wildcard = false; // No gossip address of `0.0.0.0`.
             })
         },
         // No node at a distant site.
         |scenario| with_shape_change(scenario, |shape| shape.distance = 0),
+        // No host that exceeds the connection limits.
         |scenario| with_shape_change(scenario, |shape| shape.has_noisy_neighbor = false),
         // The state machine implements its optional methods.
         |scenario| with_shape_change(scenario, |shape| shape.has_default_methods = false),
         // No clients that make random API calls.
         |scenario| with_shape_change(scenario, |shape| shape.explorers = 0),
+        // No operator that polls the cluster's health.
         |scenario| with_shape_change(scenario, |shape| shape.is_monitored = false),
         // No program that shuts its client down under load.
         |scenario| with_shape_change(scenario, |shape| shape.has_embedder = false),
+        // No election priorities.
         |scenario| with_shape_change(scenario, |shape| shape.has_priorities = false),
+        // No online backups.
         |scenario| with_shape_change(scenario, |shape| shape.backs_up = false),
         // Certificates never expire.
         |scenario| with_shape_change(scenario, |shape| shape.certificate_seconds = 0),
+        // No client that loses its access for a while.
         |scenario| with_shape_change(scenario, |shape| shape.suspends_access = false),
         // No changes of permissions.
         |scenario| with_shape_change(scenario, |shape| shape.restricts = false),
@@ -144,6 +154,7 @@ impl Shrink for Scenario {
     /// Checks that a smaller cluster can still survive the faults.
     fn is_within_fault_budget(&self) -> bool {
         let removes_all_voters = |window: &Window| {
+            // Only a joint change removes several voters at once.
             let removed_count =
                 if let Fault::JointRemoval { nodes } = &window.fault { nodes.len() } else { 0 };
             to_u64(removed_count) >= self.shape.initial_members()
@@ -180,7 +191,7 @@ fn without_last_node(scenario: &Scenario) -> Option<Scenario> {
     let last_node_id = scenario.shape.nodes;
     let mut smaller = scenario.clone();
     smaller.shape.nodes -= 1;
-    // Both count joining nodes, which have the highest IDs.
+    // The nodes that join later (`newcomers`) have the highest IDs. The last of them join a recovered cluster (`successors`).
     smaller.shape.newcomers = smaller.shape.newcomers.saturating_sub(1);
     smaller.shape.successors = smaller.shape.successors.saturating_sub(1);
     smaller.faults.retain(|window| !window.fault.nodes().contains(&last_node_id));

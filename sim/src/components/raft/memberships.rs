@@ -49,11 +49,13 @@ pub(super) fn random_initial_membership(rng: &mut Stream) -> Membership {
     if steps.is_empty() {
         return membership;
     }
-    membership.after(&Change::Steps(steps), BIRTH.term).expect("new IDs")
+    let first_term = BIRTH.term;
+    membership.after(&Change::Steps(steps), first_term).expect("new IDs")
 }
 
 /// Draws a valid or invalid change of the nodes up to the ID `highest_id`.
 pub(super) fn random_change(rng: &mut Stream, highest_id: u64) -> Change {
+    // A kind that is listed twice is drawn twice as often.
     let step_kinds = [
         Step::AddLearner,
         Step::AddLearner,
@@ -84,9 +86,9 @@ pub(super) fn random_change(rng: &mut Stream, highest_id: u64) -> Change {
     }
 }
 
-/// Draws a membership as a disk or a peer may present it.
+/// Draws a membership that may be inconsistent, like one that is decoded from a disk or a peer.
 pub(super) fn random_decoded_membership(rng: &mut Stream) -> DecodedMembership {
-    // The two large counts just fit together with node 1, or are too many even without it.
+    // With node 1, `MEMBERS_MAX - 1` other voters just fit. `MEMBERS_MAX + 1` are too many even without it.
     let other_voter_count = *pick(rng, &[0, 1, 1, 2, MEMBERS_MAX - 1, MEMBERS_MAX + 1]);
     // These flags select the lists that contain node 1. The other voters have the IDs from 2 on.
     let is_voter = rng.chance(1, 3);
@@ -96,16 +98,16 @@ pub(super) fn random_decoded_membership(rng: &mut Stream) -> DecodedMembership {
     let is_removed = rng.chance(1, 3);
     let is_suspended = rng.chance(1, 3);
     let node_1_if = |contains_node_1: bool| if contains_node_1 { vec![1] } else { Vec::new() };
+    let suspension_terms_by_node = if is_suspended { json!({ "1": 1 }) } else { json!({}) };
     let encoded = json!({
         "voters": Vec::from_iter((2..2 + other_voter_count).chain(node_1_if(is_voter))),
         "outgoing": node_1_if(is_outgoing),
         "learners": node_1_if(is_learner),
         "learners_next": node_1_if(is_demoted),
         "removed": node_1_if(is_removed),
-        // A map from the node to the term of its suspension.
-    "suspended": if is_suspended { json!({ "1": 1 }) } else { json!({}) },
+        "suspended": suspension_terms_by_node,
     });
-    // A node has at most one of these statuses.
+    // A node has at most one of these statuses, except that it may be both removed and suspended.
     let status_count = [is_voter, is_learner, is_demoted, is_removed || is_suspended]
         .into_iter()
         .filter(|is_set| *is_set)
@@ -130,7 +132,7 @@ pub(super) fn check_changes(rng: &mut Stream) {
         let highest_id = 2 * initial_voter_count;
         let change = random_change(rng, highest_id);
         let term = Term::new(1 + change_number / CHANGES_PER_TERM);
-        // `Leave` ends a joint membership. `None` stands for an invalid change.
+        // A joint membership accepts only `Leave`, and any other only `Steps`. `None` stands for an invalid change.
         let expected_model = match &change {
             Change::Leave if outgoing_voters.is_some() => Some(model.clone()),
             Change::Steps(steps) if outgoing_voters.is_none() => apply_steps(&model, steps, term),

@@ -1,11 +1,14 @@
 //! The position of a node in the history of its database, and what the node knows about that database.
 //!
-//! A database is *usable* if it is known to contain the node's position. That holds from a check that finds no [`StateGap`],
-//! until a snapshot is restored or the state is replaced. A node makes calls only on a usable database.
+//! A [`Call`] is a command or another event that changes the database. The database's *journal* stores the latest calls with their
+//! answers, and a [`Revision`] identifies the state after a sequence of calls.
 //!
-//! A database is *trusted* if it is known to have the same history as the node's log. That holds from such a check or
-//! from an [anchor](super::journal::Anchor), until a backup is restored into it. When a node restores a snapshot that
-//! differs from the rows of a trusted database, it writes an anchor.
+//! A database is *usable* if it is known to contain the node's position. It becomes usable when a check finds no [`StateGap`],
+//! and stays so until a snapshot is restored or the state is replaced. A node makes calls only on a usable database.
+//!
+//! A database is *trusted* if it is known to have the same history as the node's log. It becomes trusted through such a check
+//! or through an [anchor](super::journal::Anchor), and stays so until a backup is restored into it. When a node restores a snapshot
+//! that differs from the rows of a trusted database, the node writes an anchor.
 
 use std::collections::VecDeque;
 
@@ -15,7 +18,7 @@ use super::database::DatabaseResult;
 use super::journal::{Call, Revision, StateGap};
 use crate::application::rules::FIRST_VERSION;
 
-/// The revision that the node's log has reached. It is behind the head of the database while the journal is replayed.
+/// The revision that the node's log has reached. It is behind the database's latest revision while the journal is replayed.
 pub(super) struct ReplayPosition {
     revision: Revision,
     /// The value of `revision` just before the last snapshot was restored.
@@ -131,6 +134,8 @@ impl ReplayPosition {
     }
 
     /// Moves past a call, which must be the next one in the journal. Returns its journaled answer.
+    ///
+    /// A call that the [`MismatchPolicy`] skips gets an empty answer.
     pub(super) fn replay(&mut self, call: &Call) -> DatabaseResult<Bytes> {
         let next_revision = self.revision.after_call(call);
         // Two calls are equal if they lead to the same revision.

@@ -1,6 +1,7 @@
 //! Calls of the typed clients: the commands, queries and timers of the built-in application.
 //!
-//! The closure of a [claim](Actor::claim) says whether a state of the model explains a result; `None` if it cannot tell.
+//! Each result is checked against the *model*, which has one [`State`] for each committed log entry. [`When`] selects the states, and
+//! a closure returns whether one of them explains the result, or `None` if the model knows too little about that state.
 
 use core::time::Duration;
 
@@ -43,13 +44,15 @@ impl DatabaseApi for LedgerApi {
     }
 }
 
+/// Makes one random call. Half of all calls are commands.
 pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let Caller { actor, client, .. } = &*caller;
     let ledger = &Client::typed::<LatestLedger>(client);
     match actor.below(12) {
         0..6 => apply(caller).await?,
         6 | 7 => {
-            checked_query(actor, ledger, actor.draw(Query::draw)).await?;
+            let random_query = actor.draw(Query::draw);
+            checked_query(actor, ledger, random_query).await?;
         }
         8 | 9 => watch_deposits(actor, ledger).await?,
         10 if actor.has_feature_level(TIMERS) => wait_for_alarm(actor, ledger).await?,
@@ -60,12 +63,16 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
 
 /// Reads the total of all deposits, and waits for it to change.
 async fn watch_deposits(actor: &Actor, ledger: &TypedClient<'_, LatestLedger>) -> CallResult {
-    // Only a watch uses the argument of the query.
+    // The argument is the total that a watch has already seen. A plain query ignores it.
     let seen_total = checked_query(actor, ledger, Query::Deposited(0)).await?;
     let window = actor.linearization_window();
     let query = Query::Deposited(seen_total);
     let watch = timeout(actor.random_millis(50, 1000), actor.call(TypedClient::watch(ledger, &query)));
-    let Ok(Ok(new_total)) = actor.until_phase(Phase::WorkOver, watch).await? else { return None };
+    let Ok(result) = actor.until_phase(Phase::WorkOver, watch).await? else {
+        // The watch has timed out, which is normal if no client has made a deposit.
+        return None;
+    };
+    let new_total = result.ok()?;
     actor.require(new_total != seen_total, new_total);
     actor.claim(window, new_total, move |reply, state| is_expected_reply(*reply, &query, state));
     Some(())
@@ -104,6 +111,7 @@ async fn apply(caller: &mut Caller) -> CallResult {
     let result = actor.call(request).await;
     if let Err(error) = &result {
         caller.forget_session_if_expired(error);
+        // The model cannot check a command whose outcome is unknown.
         if may_have_written(error) {
             return None;
         }
@@ -115,10 +123,11 @@ async fn apply(caller: &mut Caller) -> CallResult {
             Some(state.accounts.as_ref()?.last_command == *expected)
         });
     }
-    // The amount of a deposit is unique, so no state may have applied it except at the acknowledged index.
+    // The amount of a deposit is unique. With `When::Never`, it is a violation if any state has applied the deposit at another
+    // index than the acknowledged one.
     if matches!(command, Command::Deposit(..)) {
         actor.claim(When::Never, result, move |result, state| {
-            let (index, last_command, _) = state.accounts.as_ref()?.last_command.as_ref()?;
+            let (index, last_command, _answer) = state.accounts.as_ref()?.last_command.as_ref()?;
             let is_acknowledged_index =
                 result.as_ref().is_ok_and(|(acknowledged_index, _)| acknowledged_index == index);
             Some(*last_command == command && !is_acknowledged_index)
@@ -127,7 +136,7 @@ async fn apply(caller: &mut Caller) -> CallResult {
     Some(())
 }
 
-/// Sends a query, and claims that the model explains the reply. Returns the reply, or `None` if the call fails.
+/// Sends a query, and checks the reply against the model. Returns the reply, or `None` if the call fails.
 async fn checked_query(actor: &Actor, ledger: &TypedClient<'_, LatestLedger>, query: Query) -> Option<u64> {
     let window = actor.linearization_window();
     let reply = actor.call(TypedClient::query(ledger, &query)).await.ok()?;
@@ -167,6 +176,7 @@ async fn wait_for_alarm(actor: &Actor, ledger: &TypedClient<'_, LatestLedger>) -
             actor.claim(window, reply, move |reply, state| is_expected_reply(*reply, &query, state));
         }
         Err(_timed_out) => {
+            // The timeout counts as a failed call, which is a violation if a quorum was available.
             let failure = Some(format!("the alarm for {next_deadline_ms} ms has not rung"));
             actor.report_call(began_ns, Needs::Quorum, failure);
         }

@@ -2,7 +2,7 @@
 //!
 //! Each message belongs to a [`Lane`], its priority class. A link transmits in *slots* of a few milliseconds. As in QUIC, the
 //! data of the present slot leaves in the order of sending. The rest waits in one queue for each lane, and a lane with a higher
-//! priority interrupts a long message of a lower one. Records and snapshots take turns.
+//! priority interrupts a long message of a lower one. The lanes of records and of snapshots alternate in priority from slot to slot.
 //!
 //! Times are in nanoseconds.
 
@@ -28,10 +28,12 @@ const ACKNOWLEDGMENT_WAIT_MAX: u64 = SECOND;
 const LANE_MESSAGES_MAX: usize = 1024;
 /// Bytes that framing and packet headers add to a message.
 const OVERHEAD_BYTES: u64 = 30;
-/// Factor by which the waiting payload, with its copies, may exceed the distinct payload.
+/// Factor by which the waiting payload, including duplicates, may exceed the distinct payload.
 const WASTE_FACTOR_MAX: u64 = 4;
 /// Maximum number of waiting copies of a batch for a follower: the original, and one that is sent again in a new leader epoch.
 const BATCH_COPIES_MAX: u64 = 2;
+/// Length of the checksum with which the encoded records of a batch begin.
+const CHECKSUM_BYTES: usize = 8;
 
 /// What a link carries.
 #[derive(Debug)]
@@ -60,10 +62,10 @@ enum ChunkId {
     },
     /// A batch for a follower, by its partition and its first offset.
     Batch(PartitionId, Offset),
-    /// A batch for a consumer, by the checksum with which its encoded records begin.
+    /// A batch for a consumer, by the checksum of its records.
     Consumed {
         client: u64,
-        checksum: [u8; 8],
+        checksum: [u8; CHECKSUM_BYTES],
     },
     /// A batch from a producer.
     Produced {
@@ -94,6 +96,7 @@ impl LinkMessage {
     fn lane(&self) -> Lane {
         match self {
             LinkMessage::BetweenNodes(_, message) => message.lane(),
+            // Requests to partitions, such as produce and fetch, and their replies.
             LinkMessage::Request { request, .. } if request.is_of_records() => Lane::Records,
             LinkMessage::Reply(_, reply) if reply.is_of_records() => Lane::Records,
             // All other traffic of clients has the priority of log entries.
@@ -129,10 +132,11 @@ impl LinkMessage {
                 }
             }
             LinkMessage::Request { request, .. } => {
-                // A request may bundle questions to several partitions. `plain` returns one as a request of its own.
-                for (_tag, partition, question) in questions(request) {
+                // A request may bundle requests to several partitions. Only an idempotent producer sets a `stamp`.
+                for (_tag, partition, bundled_request) in questions(request) {
+                    let standalone_request = bundled_request.plain();
                     if let PartitionRequest::Produce(Produce { stamp: Some(stamp), records, .. }) =
-                        question.plain()
+                        standalone_request
                     {
                         let producer = stamp.producer.value();
                         let id = ChunkId::Produced { partition, producer, sequence: stamp.sequence };
@@ -144,7 +148,7 @@ impl LinkMessage {
                 for (_tag, answer) in answers(reply) {
                     let Some(Answer::Consumed { batches, .. }) = answer else { continue };
                     for batch in batches {
-                        let Some(&checksum) = batch.records.first_chunk() else { continue };
+                        let Some(&checksum) = batch.records.first_chunk::<CHECKSUM_BYTES>() else { continue };
                         let id = ChunkId::Consumed { client: *client, checksum };
                         chunks.push(Chunk { id, bytes: batch.records.len() });
                     }
@@ -219,6 +223,7 @@ impl Link {
     pub(super) fn send(&mut self, now: u64, kbits_per_second: u64, message: LinkMessage) -> SendOutcome {
         let duration = transmission_time(message.length(), kbits_per_second);
         self.busy_until = self.busy_until.max(now);
+        // A slot is scheduled only while other messages wait, which this one must not overtake.
         if !self.is_slot_scheduled && self.busy_until + duration <= now + SLOT_DURATION {
             self.busy_until += duration;
             return SendOutcome::Leaves(Departure { at: self.busy_until, message });
@@ -258,7 +263,7 @@ impl Link {
         let is_acknowledgment =
             answers(reply).iter().any(|(_tag, answer)| matches!(answer, Some(Answer::Produced { .. })));
         if is_acknowledgment && self.backlog_time(Lane::Records) > ACKNOWLEDGMENT_WAIT_MAX {
-            // The acknowledgment overtakes the records in the lane with the next higher priority.
+            // This lane has the next higher priority, so the acknowledgment overtakes the records.
             return Lane::Log;
         }
         message.lane()
@@ -310,7 +315,7 @@ impl Link {
         FilledSlot { departures, next_slot_at: self.is_slot_scheduled.then_some(transmitted_until) }
     }
 
-    /// Removes the messages of [`Lane::Log`] that can leave by `deadline`, and returns them with their times.
+    /// For a graceful close, removes and returns the messages of [`Lane::Log`] that can leave by `deadline`.
     ///
     /// The caller must [`clear`](Self::clear) the link afterwards.
     pub(super) fn flush(&mut self, deadline: u64) -> Vec<Departure> {
@@ -333,7 +338,9 @@ impl Link {
         lanes.into_values().flatten().map(|queued| queued.message).collect()
     }
 
-    /// Describes wasted bandwidth: too many copies of one batch, or a queue that is mostly copies, which take over a second.
+    /// Describes wasted bandwidth: too many copies of one batch, or a backlog of mostly copies that take over a second.
+    ///
+    /// `is_reordered` says that a network fault reorders or duplicates messages. It affects only the wording.
     pub(super) fn describe_waste(&self, kbits_per_second: u64, is_reordered: bool) -> Option<String> {
         let reorder_note = if is_reordered { " while messages are out of order" } else { "" };
         let Link { waiting_bytes, distinct_bytes, .. } = self;
