@@ -273,7 +273,7 @@ impl Host {
             .without_tickets()
             .with_limits(Arc::clone(&context.limits));
         // An offloaded state machine runs on an executor, and `Recorded` checks that the node's task does not call it.
-        state_machine.update_status(|condition| condition.is_offloaded = is_offloaded);
+        state_machine.update_status(|status| status.is_offloaded = is_offloaded);
         {
             let mut state = lock(state);
             state.is_disk_in_use = true;

@@ -98,14 +98,14 @@ impl Core<'_> {
         let cx = &mut self.cx;
         let snapshots = &mut self.state.snapshots;
         match snapshots.task.take() {
-            Some(SnapshotTask::Building(at, membership)) => {
+            Some(SnapshotTask::Building(position, membership)) => {
                 if encoded_state.is_empty() {
                     // If the database is at fault, its next round of maintenance reports the error.
                     self.state.state_transfer.maintain_soon(cx);
                 } else {
                     self.state.audits.record_encoded_length(cx, encoded_state.len());
                 }
-                snapshots.save_built(cx, Snapshot { at, membership, state: encoded_state })
+                snapshots.save_built(cx, Snapshot { at: position, membership, state: encoded_state })
             }
             Some(SnapshotTask::Joining(from, meta)) => {
                 let verified_state = if encoded_state.is_empty() { None } else { Some(encoded_state) };

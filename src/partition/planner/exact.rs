@@ -109,9 +109,9 @@ struct Costs {
 impl Costs {
     fn of(table: &PlacementTable<'_>) -> Costs {
         // A plan has at most one move and one imbalance for each slot, so this factor has a safe margin.
-        let factor = 4 * (i64::try_from(table.slots.len()).expect("bounded") + 1);
-        let imbalance = factor;
-        let violation = factor * imbalance;
+        let tier_ratio = 4 * (i64::try_from(table.slots.len()).expect("bounded") + 1);
+        let imbalance = tier_ratio;
+        let violation = tier_ratio * imbalance;
         Costs { imbalance, violation, vacancy: 16 * violation }
     }
 }
@@ -228,11 +228,11 @@ fn find_negative_cycle(vertex_count: usize, edges: &[Edge]) -> Option<Vec<Edge>>
         current_vertex = predecessor_edge(current_vertex).from;
     }
     let mut cycle = Vec::new();
-    let start = current_vertex;
+    let cycle_start = current_vertex;
     loop {
         cycle.push(predecessor_edge(current_vertex));
         current_vertex = predecessor_edge(current_vertex).from;
-        if current_vertex == start {
+        if current_vertex == cycle_start {
             return Some(cycle);
         }
     }

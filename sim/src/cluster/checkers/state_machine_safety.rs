@@ -100,26 +100,26 @@ impl StateMachineSafety {
         self.applied_ranges.insert(node, IndexRange { after: start, last: start });
     }
 
-    /// Records a forced recovery whose survivor has the committed log up to `common_prefix_end`. The later commands,
+    /// Records a forced recovery whose survivor has the committed log up to `last_kept_index`. The later commands,
     /// up to `last_lost_index`, are lost.
-    pub fn on_recovery(&mut self, common_prefix_end: LogIndex, last_lost_index: LogIndex) {
+    pub fn on_recovery(&mut self, last_kept_index: LogIndex, last_lost_index: LogIndex) {
         if let Some(database) = &mut self.adopted_database
-            && database.common_prefix_end > common_prefix_end
+            && database.common_prefix_end > last_kept_index
         {
             // The adopted database keeps some of the commands that the log loses.
             database.ahead_of_log = self
                 .commands_by_index
-                .range(common_prefix_end.next()..=database.common_prefix_end)
+                .range(last_kept_index.next()..=database.common_prefix_end)
                 .map(|(_, applied)| applied.clone())
                 .collect();
-            database.common_prefix_end = common_prefix_end;
+            database.common_prefix_end = last_kept_index;
         }
-        let lost_commands = self.commands_by_index.split_off(&common_prefix_end.next());
+        let lost_commands = self.commands_by_index.split_off(&last_kept_index.next());
         for lost in lost_commands.into_values() {
             self.indexes_by_command_hash.remove(&xxh3_128(&lost.command));
         }
         self.applied_ranges.clear();
-        self.lost_range = Some(IndexRange { after: common_prefix_end, last: last_lost_index });
+        self.lost_range = Some(IndexRange { after: last_kept_index, last: last_lost_index });
     }
 
     /// Records that the survivor's database ends at `last_database_index`, and replaces its log before `log_continues_at`.
@@ -255,15 +255,15 @@ fn are_equivalent_rejections(one: &Executed, other: &Executed) -> bool {
         && (is_old_and_new_rejection(one, other) || is_old_and_new_rejection(other, one))
 }
 
-/// Describes how the `current` command of `node` differs from what the first node has applied at the same index.
+/// Describes how the `newly_applied` command of `node` differs from what the first node has applied at the same index.
 fn describe_difference(
     app: &impl Describe,
     node: u64,
     first_applied: &Executed,
-    current: &Executed,
+    newly_applied: &Executed,
     is_without_tickets: bool,
 ) -> String {
-    let index = current.index;
+    let index = newly_applied.index;
     let without_ticket = |applied: &Executed| match Ticket::unwrap(&applied.command) {
         Some((_, command)) if !is_without_tickets => applied.command.slice_ref(command),
         Some(_) | None => applied.command.clone(),
@@ -272,19 +272,19 @@ fn describe_difference(
         let command = without_ticket(applied);
         app.command_text(&command).unwrap_or_else(|| truncated_debug(&command))
     };
-    if first_applied.command != current.command {
+    if first_applied.command != newly_applied.command {
         return format!(
             "node {node} executed another command at index {index} than a node before it: {}, not {}",
-            describe_command(current),
+            describe_command(newly_applied),
             describe_command(first_applied)
         );
     }
-    if first_applied.version != current.version {
+    if first_applied.version != newly_applied.version {
         return format!(
             "node {node} executed the command at index {index} by version {}, and a node before it by version {}: {}",
-            current.version,
+            newly_applied.version,
             first_applied.version,
-            describe_command(current)
+            describe_command(newly_applied)
         );
     }
     let describe_answer = |applied: &Executed| {
@@ -293,8 +293,8 @@ fn describe_difference(
     };
     format!(
         "node {node} got another answer at index {index} than a node before it: to {}, {}, not {}",
-        describe_command(current),
-        describe_answer(current),
+        describe_command(newly_applied),
+        describe_answer(newly_applied),
         describe_answer(first_applied)
     )
 }

@@ -35,10 +35,10 @@ pub(crate) fn key_pair(seed: Seed) -> io::Result<(KeyPair, PrivatePkcs8KeyDer<'s
 /// Creates one certificate for all hosts, a server configuration with it, and a client configuration that trusts it.
 pub(super) fn self_signed_configs(
     seed: Seed,
-    hosts: &[String],
+    host_names: &[String],
 ) -> io::Result<(rustls::ServerConfig, rustls::ClientConfig)> {
     let (signing_key, private_key) = key_pair(seed)?;
-    let params = CertificateParams::new(hosts).map_err(io::Error::other)?;
+    let params = CertificateParams::new(host_names).map_err(io::Error::other)?;
     let certificate = params.self_signed(&signing_key).map_err(io::Error::other)?.der().clone();
     let mut roots = RootCertStore::empty();
     roots.add(certificate.clone()).map_err(io::Error::other)?;

@@ -211,7 +211,7 @@ impl Readers {
         let previous_revoked_count = self.revoked_count;
         for registration in core::mem::take(&mut self.registrations) {
             let Some(reader) = registration.reader.upgrade() else { continue };
-            let lost_space_bytes = match (registration.usable_bytes_at_start, usable_bytes) {
+            let space_decrease_bytes = match (registration.usable_bytes_at_start, usable_bytes) {
                 (Some(initial_bytes), Some(current_bytes)) => initial_bytes.saturating_sub(current_bytes),
                 // The space is unknown, so its limit does not apply.
                 (None, _) | (_, None) => 0,
@@ -219,7 +219,7 @@ impl Readers {
             let retained_bytes = self.written_bytes - registration.written_bytes_at_start;
             let is_within_allowance = retained_bytes
                 <= allowance.retained_bytes_max.saturating_add(reader.credit_bytes())
-                && lost_space_bytes <= allowance.lost_space_bytes_max;
+                && space_decrease_bytes <= allowance.lost_space_bytes_max;
             if !is_within_allowance && !reader.is_revoked() {
                 reader.revoke();
                 self.record_revocation(registration.purpose);
@@ -240,8 +240,8 @@ impl Readers {
             if registration.purpose != DatabaseReader::Query {
                 continue;
             }
-            let first_round_at = *registration.first_round_at.get_or_insert(now);
-            let age = now.saturating_since(first_round_at);
+            let counts_from = *registration.first_round_at.get_or_insert(now);
+            let age = now.saturating_since(counts_from);
             if age >= timeout
                 && let Some(reader) = registration.reader.upgrade()
             {

@@ -116,13 +116,13 @@ async fn run(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
     );
 
     let total_commands = options.commands * options.rounds;
-    let bar = new_progress_bar(total_commands);
+    let progress_bar = new_progress_bar(total_commands);
     let client = cluster.client(Caller::Client, CLIENT_TIMEOUT)?;
     let operator = cluster.client(Caller::Operator, CLIENT_TIMEOUT)?;
-    let workload = Workload::start(total_commands, options.clients, client, bar.clone());
+    let workload = Workload::start(total_commands, options.clients, client, progress_bar.clone());
     // Each round kills a node halfway through its commands. Round 0 kills the leader.
     with_step_timeout("half of the commands", workload.wait_for_outcomes(options.commands / 2)).await?;
-    let failover = kill_leader(cluster, &first_leader, &bar).await?;
+    let failover = kill_leader(cluster, &first_leader, &progress_bar).await?;
     let catch_up_time = restart_and_catch_up(cluster, &operator, first_leader.node).await?;
     let mut rng = system_entropy()?.stream("demo victims", 0);
     for round in 1..options.rounds {
@@ -131,11 +131,11 @@ async fn run(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
             .await?;
         let victim = random_node(&mut rng);
         cluster.kill(victim).await?;
-        print_above_bar(&bar, &format!("killed node {victim} with SIGKILL"));
+        print_above_bar(&progress_bar, &format!("killed node {victim} with SIGKILL"));
         restart_and_catch_up(cluster, &operator, victim).await?;
     }
     let outcomes = with_step_timeout("the rest of the commands", workload.finish()).await??;
-    bar.finish_and_clear();
+    progress_bar.finish_and_clear();
     let applied_index = with_step_timeout(
         "all nodes to agree",
         audit::wait_until_applied(&operator, cluster, outcomes.last_acknowledged_index()),
@@ -144,10 +144,10 @@ async fn run(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
     let summary = audit::audit(&operator, cluster, &outcomes, applied_index).await?;
     print_command_report(&failover, catch_up_time, &outcomes, &summary);
     if options.records > 0 {
-        let bar = new_progress_bar(options.records * options.record_rounds);
+        let progress_bar = new_progress_bar(options.records * options.record_rounds);
         let plan = records::Plan { records_per_round: options.records, round_count: options.record_rounds };
-        let summary = records::run(cluster, &plan, &mut rng, &bar).await?;
-        bar.finish_and_clear();
+        let summary = records::run(cluster, &plan, &mut rng, &progress_bar).await?;
+        progress_bar.finish_and_clear();
         print_record_report(&summary);
     }
     Ok(())
@@ -172,7 +172,7 @@ async fn restart_and_catch_up(
 async fn kill_leader(
     cluster: &mut Cluster,
     leader: &ElectedLeader,
-    bar: &ProgressBar,
+    progress_bar: &ProgressBar,
 ) -> Result<Failover, Failure> {
     let probe_client = cluster.client(Caller::Client, CLIENT_TIMEOUT)?;
     let mut survivors = Vec::new();
@@ -184,12 +184,12 @@ async fn kill_leader(
     cluster.discard_soft_states();
     cluster.kill(leader.node).await?;
     let killed_at = Instant::now();
-    print_above_bar(bar, &format!("killed node {}, the leader, with SIGKILL", leader.node));
+    print_above_bar(progress_bar, &format!("killed node {}, the leader, with SIGKILL", leader.node));
     let probe = tokio::spawn(wait_for_first_commit(probe_client, survivors, leader.term));
     let detected_at = wait_for_campaign(cluster).await?;
     let new_leader = wait_for_leader_after_term(cluster, leader.term).await?;
     let committed_at = with_step_timeout("a commit after the election", probe).await??;
-    print_above_bar(bar, &format!("node {} leads term {}", new_leader.node, new_leader.term));
+    print_above_bar(progress_bar, &format!("node {} leads term {}", new_leader.node, new_leader.term));
     Ok(Failover {
         detection: detected_at - killed_at,
         election: new_leader.observed_at - detected_at,

@@ -92,10 +92,10 @@ impl Core<'_> {
     /// Between two calls, the node polls all of its parts for work. That takes as long as a short answer, so each call answers
     /// several requests.
     pub(in crate::node) fn answer_queued_reads(&mut self) {
-        let reply_bytes_max = self.cx.replies.reply_bytes.saturating_add(ANSWER_BATCH_BYTES_MAX);
+        let batch_end_bytes = self.cx.replies.reply_bytes.saturating_add(ANSWER_BATCH_BYTES_MAX);
         for _ in 0..ANSWER_BATCH_MAX {
             let has_answered = self.answer_next();
-            if !has_answered || self.cx.replies.reply_bytes >= reply_bytes_max {
+            if !has_answered || self.cx.replies.reply_bytes >= batch_end_bytes {
                 return;
             }
         }

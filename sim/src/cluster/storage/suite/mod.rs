@@ -152,14 +152,14 @@ impl StoreModel {
 
     /// Draws a few changes to the logs of partitions.
     fn random_log_changes(&mut self) -> Vec<Change> {
-        let mut logs = self.records.clone();
+        let mut changed_logs = self.records.clone();
         let mut changes = Vec::new();
         for _ in 0..self.rng.between(1, 6) {
             let partition_number = u32::try_from(self.rng.below(PARTITION_COUNT)).expect("a small number");
             let partition = PartitionId { topic: TOPIC, number: partition_number };
             // `end` is exclusive. A log that does not exist counts as empty.
-            let start = logs.get(partition).map_or(0, |log| log.start().value());
-            let end = logs.get(partition).map_or(0, |log| log.end().value());
+            let start = changed_logs.get(partition).map_or(0, |log| log.start().value());
+            let end = changed_logs.get(partition).map_or(0, |log| log.end().value());
             let random_offset = Offset::new(self.rng.between(start, end + 1));
             // Two thirds of the changes are appends, so that the logs grow. `Restart` empties a log and moves it to an
             // offset, `Truncate` removes a suffix, `Trim` a prefix, and `Committed` raises the high watermark.
@@ -172,7 +172,7 @@ impl StoreModel {
                 _ => What::Append(self.random_record_batch(Offset::new(end))),
             };
             let change = Change { partition, what: operation };
-            logs.apply(&change);
+            changed_logs.apply(&change);
             changes.push(change);
         }
         changes
@@ -233,8 +233,8 @@ impl StoreModel {
         }
     }
 
-    fn random_bytes(&mut self, length_max: u64) -> Bytes {
-        let mut bytes = vec![0; to_usize(self.rng.below(length_max))];
+    fn random_bytes(&mut self, length_bound: u64) -> Bytes {
+        let mut bytes = vec![0; to_usize(self.rng.below(length_bound))];
         self.rng.fill(&mut bytes);
         Bytes::from(bytes)
     }
@@ -556,13 +556,13 @@ pub fn check_corruption_is_detected<R: Rig>(seed: u64, step_count: u64, corrupti
     drop(store);
     rig.settle();
     let mut refusal_count = 0;
-    for try_number in 0..corruption_count {
+    for corruption_number in 0..corruption_count {
         let disk_copy = rig.copy();
-        disk_copy.rot(&mut Seed::new(seed).stream("rot", try_number));
+        disk_copy.rot(&mut Seed::new(seed).stream("rot", corruption_number));
         match disk_copy.open().and_then(|mut store| store.recover()) {
             Ok(recovered) => assert!(
                 recovered == model.durable || recovered == state_before_last_batch,
-                "corruption must be an error, but damaged disk {try_number} was read as {recovered:?}"
+                "corruption must be an error, but damaged disk {corruption_number} was read as {recovered:?}"
             ),
             Err(_) => refusal_count += 1,
         }

@@ -26,8 +26,8 @@ use crate::kit::runtime::choice::{Draw, pick};
 const FOREIGN_CALL_NUMBERS: Range<u64> = 2..60;
 
 impl<A: Application> World<A> {
-    /// Carries out the fault in `window`: restarts a node with another database, if the cluster can do without its state.
-    pub(super) fn replace_database(&mut self, node: u64, substitute: Substitute, window: &Window) {
+    /// Carries out the fault in `fault_window`: restarts a node with another database, if the cluster can do without its state.
+    pub(super) fn replace_database(&mut self, node: u64, substitute: Substitute, fault_window: &Window) {
         let all_have_state =
             self.hosts.iter().filter_map(Host::node).all(|running_node| !running_node.lacks_state());
         // `stored` returns the database of a state machine, if it has one.
@@ -41,20 +41,20 @@ impl<A: Application> World<A> {
         let image = match substitute {
             Substitute::Empty => DatabaseImage::default(),
             Substitute::Stale => self.host(node).old_database_image.clone(),
-            Substitute::Foreign => self.foreign_database(window),
+            Substitute::Foreign => self.foreign_database(fault_window),
         };
         self.kill_process(node);
         let database = &mut self.host(node).disk.database;
         database.replace(image);
         database.may_be_foreign |= substitute == Substitute::Foreign;
         self.checkers.on_database_replaced(self.roster.id(node));
-        self.effects.record(window.id, FaultKind::WrongDatabase);
+        self.effects.record(fault_window.id, FaultKind::WrongDatabase);
         self.start_soon(node);
     }
 
     /// Checks that a node that has once had a complete state could be recovered as the only member, wherever its
     /// last process has crashed. The check runs on a copy of the database.
-    pub(super) fn check_database_allows_recovery(&mut self, node: u64, release: u16, durable: &Durable) {
+    pub(super) fn check_database_allows_recovery(&mut self, node: u64, app_release: u16, durable: &Durable) {
         let database = &self.hosts[index_of(node)].disk.database;
         if !database.must_have_state || durable.snapshot.is_none() {
             return;
@@ -65,10 +65,10 @@ impl<A: Application> World<A> {
             self.checkers.exempt(Exemption::UncheckedCopy);
             return;
         }
-        let mut copy = DatabaseDisk::default();
-        copy.replace(database.image());
-        if let Ok(mut machine) = copy.open(&self.app, release)
-            && let Err(BackupError::Database(error)) = verify_database(durable, &mut machine)
+        let mut database_copy = DatabaseDisk::default();
+        database_copy.replace(database.image());
+        if let Ok(mut state_machine) = database_copy.open(&self.app, app_release)
+            && let Err(BackupError::Database(error)) = verify_database(durable, &mut state_machine)
         {
             let description = format!("node {} could not continue alone: {error}", self.roster.id(node));
             self.checkers.record_violation(Rule::Database, description);
@@ -157,12 +157,14 @@ impl<A: Application> World<A> {
     }
 
     /// Returns the database of a cluster with the same application and other commands.
-    fn foreign_database(&mut self, window: &Window) -> DatabaseImage {
+    fn foreign_database(&mut self, fault_window: &Window) -> DatabaseImage {
         let mut disk = DatabaseDisk::default();
         let mut client_memory = A::Memory::default();
         let first_release = 1;
-        let Ok(mut machine) = disk.open(&self.app, first_release) else { return DatabaseImage::default() };
-        let rng = self.choices.stream(Draw::Fault, fault_stream_key(window.id));
+        let Ok(mut state_machine) = disk.open(&self.app, first_release) else {
+            return DatabaseImage::default();
+        };
+        let rng = self.choices.stream(Draw::Fault, fault_stream_key(fault_window.id));
         // The stride is the distance between the log indexes of two commands. With the larger one, the database is
         // ahead of the log of this cluster.
         let stride = *pick(rng, &[1, 1000]);
@@ -170,10 +172,10 @@ impl<A: Application> World<A> {
             let ticket = Ticket { client: 1, operation: call_number };
             if let Call::Command(command) = self.app.call(&mut client_memory, ticket, rng) {
                 let log_index = LogIndex::new(call_number * stride);
-                machine.apply_in(&Context::new(log_index, FEATURE_LEVEL), &command);
+                state_machine.apply_in(&Context::new(log_index, FEATURE_LEVEL), &command);
             }
         }
-        drop(machine);
+        drop(state_machine);
         disk.settle();
         disk.image()
     }

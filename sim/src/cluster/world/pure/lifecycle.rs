@@ -182,13 +182,13 @@ impl<A: Application> World<A> {
 
     /// Opens the disk of a node, and passes the durable state to the checkers.
     fn open_disk(&mut self, node: u64) -> Option<Durable> {
-        let id = self.roster.id(node);
+        let node_id = self.roster.id(node);
         let owner = store_owner(self.configured_id(node));
         let disk = &mut self.host(node).disk;
         let disk_faults = disk.disk_faults();
-        let opened = disk.open(&owner);
+        let open_result = disk.open(&owner);
         self.detect_misdirection(node, disk_faults);
-        let durable = match opened {
+        let durable = match open_result {
             Ok(durable) => durable,
             Err(error) => {
                 self.on_disk_open_error(node, disk_faults, &error.to_string());
@@ -203,10 +203,10 @@ impl<A: Application> World<A> {
         }
         let had_stopped_checking = self.checkers.has_stopped_checking();
         if starts_after_quarantine(&durable) {
-            self.checkers.on_start_after_quarantine(id);
+            self.checkers.on_start_after_quarantine(node_id);
             reachable!(self.coverage, StoreSetAside);
         } else {
-            self.checkers.on_start(id, &durable);
+            self.checkers.on_start(node_id, &durable);
         }
         // The checkers stop here if they find that the disk has been rolled back.
         if self.checkers.has_stopped_checking() && !had_stopped_checking {

@@ -85,31 +85,31 @@ impl<A: Application> World<A> {
         process.handle_timeout(local_now);
         // A drift has had an effect once a timer has fired by the drifting clock.
         if let Some(fault_index) = host.clock_drift_fault_index {
-            let window = &self.scenario.faults[fault_index];
-            self.effects.record(window.id, window.fault.kind());
+            let fault_window = &self.scenario.faults[fault_index];
+            self.effects.record(fault_window.id, fault_window.fault.kind());
         }
     }
 
     /// Carries out all outputs of a node. Then keeps it busy for as long as its work takes, checks its state, and sets its
     /// timer.
     pub(super) fn drain_outputs(&mut self, node: u64) {
-        let mut unreachable_peers = Vec::new();
+        let mut unreachable_peer_ids = Vec::new();
         let mut output_count = 0;
         loop {
             while let Some(action) = self.host(node).process.as_mut().and_then(Process::poll) {
                 if action.has_output() {
                     output_count += 1;
                 }
-                self.carry_out_action(node, action, &mut unreachable_peers);
+                self.carry_out_action(node, action, &mut unreachable_peer_ids);
             }
             if self.has_minimal_driver(node) {
                 // Reporting an unreachable peer is optional for a driver.
                 break;
             }
-            let Some(peer) = unreachable_peers.pop() else { break };
+            let Some(peer_id) = unreachable_peer_ids.pop() else { break };
             // Report each peer once. The report may cause further outputs, which the next round carries out.
-            unreachable_peers.retain(|other| *other != peer);
-            self.pass_input(node, Input::Unreachable(node_id(peer)));
+            unreachable_peer_ids.retain(|other| *other != peer_id);
+            self.pass_input(node, Input::Unreachable(node_id(peer_id)));
         }
         // A node of an earlier release has run its reads and jobs itself. The world only delays their results.
         while let Some(result) = self.host(node).process.as_mut().and_then(Process::take_old_release_result) {
@@ -132,14 +132,14 @@ impl<A: Application> World<A> {
         self.hosts[index_of(node)].process.as_ref().is_some_and(|process| process.has_minimal_driver)
     }
 
-    /// Carries out an action. If it is a message that cannot be sent, adds the ID of its receiver to `unreachable_peers`.
-    fn carry_out_action(&mut self, node: u64, action: DriverAction, unreachable_peers: &mut Vec<u64>) {
+    /// Carries out an action. If it is a message that cannot be sent, adds the ID of its receiver to `unreachable_peer_ids`.
+    fn carry_out_action(&mut self, node: u64, action: DriverAction, unreachable_peer_ids: &mut Vec<u64>) {
         match action {
             DriverAction::Output(output) => {
                 self.observe_output(node, &output);
-                let is_lost = self.trigger_faults_at_output(node, &output);
-                if !is_lost {
-                    self.carry_out_output(node, output, unreachable_peers);
+                let is_dropped_by_fault = self.trigger_faults_at_output(node, &output);
+                if !is_dropped_by_fault {
+                    self.carry_out_output(node, output, unreachable_peer_ids);
                 }
             }
             DriverAction::Task { task, observed_output } => {
@@ -184,15 +184,15 @@ impl<A: Application> World<A> {
         self.trace.record(self.now, &Record::Output { node, output });
     }
 
-    fn carry_out_output(&mut self, node: u64, output: Output, unreachable_peers: &mut Vec<u64>) {
+    fn carry_out_output(&mut self, node: u64, output: Output, unreachable_peer_ids: &mut Vec<u64>) {
         match output {
             // Only a node of an earlier release has these four outputs. It does the work itself, on its own files.
             Output::Write(batch) => self.begin_write(node, &batch, None),
             Output::BuildSnapshot | Output::Read { .. } => {}
             Output::SaveSnapshot(_) => self.deliver_after_disk_delay(node, Input::SnapshotSaved),
             Output::Send { to, message } => {
-                if let Some(unreachable_peer) = self.send_message(node, &to, message) {
-                    unreachable_peers.push(unreachable_peer);
+                if let Some(unreachable_peer_id) = self.send_message(node, &to, message) {
+                    unreachable_peer_ids.push(unreachable_peer_id);
                 }
             }
             Output::Reply { id, reply } => self.send_reply(node, id, reply),

@@ -43,8 +43,12 @@ pub(super) struct TakeoverModel {
 }
 
 impl TakeoverModel {
-    pub(super) fn add_test_system(&mut self, lineage: Lineage, is_recovered: bool) {
-        self.test_systems.push(TestSystem { lineage, is_recovered, coexistence: SortedMap::new() });
+    pub(super) fn add_test_system(&mut self, lineage: Lineage, keeps_member_id: bool) {
+        self.test_systems.push(TestSystem {
+            lineage,
+            is_recovered: keeps_member_id,
+            coexistence: SortedMap::new(),
+        });
     }
 
     /// Resets the coexistence times of all other members.
