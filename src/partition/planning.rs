@@ -129,8 +129,8 @@ pub fn assign(
     {
         return Err(AssignError::TooMany(total_count));
     }
-    let mut nodes = recipient_nodes(metadata, replication_factor)?;
-    for node in &mut nodes {
+    let mut recipients = recipient_nodes(metadata, replication_factor)?;
+    for node in &mut recipients {
         // The existing replicas are not part of this plan, so they count as external load.
         node.burden = to_u64(metadata.replica_count(node.id));
     }
@@ -148,7 +148,7 @@ pub fn assign(
     };
     let new_placements: Vec<Placement> =
         (first_number..first_number.saturating_add(new_count)).map(placement_of).collect();
-    let changes = place(&nodes, &new_placements, &leadership_counts)?;
+    let changes = place(&recipients, &new_placements, &leadership_counts)?;
     Ok(changes.into_iter().map(|change| change.to).collect())
 }
 

@@ -128,10 +128,10 @@ impl Export {
 
     /// Returns the next fragment, or the previous one again. Any other number has the result `Released`.
     ///
-    /// `part_bytes` is the target size of a part. A part needs several fragments only if a single item in it is much larger.
-    pub(in crate::node) fn read(&mut self, fragment_number: u64, part_bytes: usize) -> ExportOutput {
+    /// `target_part_bytes` is the target size of a part. A part needs several fragments only if a single item in it is much larger.
+    pub(in crate::node) fn read(&mut self, fragment_number: u64, target_part_bytes: usize) -> ExportOutput {
         if self.next_fragment_number == Some(fragment_number) {
-            let output = self.next_fragment(part_bytes).unwrap_or_else(|error| {
+            let output = self.next_fragment(target_part_bytes).unwrap_or_else(|error| {
                 let is_revoked = self.database.as_ref().is_some_and(Archive::is_revoked);
                 let result = if is_revoked { ExportResult::Revoked } else { ExportResult::Failed };
                 ExportOutput { result, data: error.message.into() }
@@ -147,34 +147,34 @@ impl Export {
         ExportOutput::without_data(ExportResult::Released)
     }
 
-    fn next_fragment(&mut self, part_bytes: usize) -> Result<ExportOutput, CallError> {
+    fn next_fragment(&mut self, target_part_bytes: usize) -> Result<ExportOutput, CallError> {
         if self.unsent_bytes.is_empty() {
-            let Some(part) = self.next_part(part_bytes)? else {
+            let Some(part) = self.next_part(target_part_bytes)? else {
                 return Ok(ExportOutput::without_data(ExportResult::Complete));
             };
             self.unsent_bytes = codec::encode(&part).into();
         }
         // Encoding adds some overhead to a part. The factor 2 keeps an ordinary part in a single fragment.
-        let fragment_bytes_max = 2 * part_bytes;
+        let fragment_bytes_max = 2 * target_part_bytes;
         let data = self.unsent_bytes.split_to(self.unsent_bytes.len().min(fragment_bytes_max));
         let ends_part = self.unsent_bytes.is_empty();
         Ok(ExportOutput { result: ExportResult::Fragment { ends_part }, data })
     }
 
-    fn next_part(&mut self, part_bytes: usize) -> Result<Option<StatePart>, CallError> {
+    fn next_part(&mut self, target_part_bytes: usize) -> Result<Option<StatePart>, CallError> {
         if !self.snapshot.is_empty() {
-            let length = self.snapshot.len().min(part_bytes);
+            let length = self.snapshot.len().min(target_part_bytes);
             return Ok(Some(StatePart::Snapshot(self.snapshot.split_to(length))));
         }
         // Even an empty slice of the snapshot would keep its whole buffer alive.
         self.snapshot = Bytes::new();
         if let Some(unread_entries) = &mut self.entries
-            && let Some(entries) = unread_entries.next_batch(part_bytes)
+            && let Some(entries) = unread_entries.next_batch(target_part_bytes)
         {
             return Ok(Some(StatePart::Entries(entries)));
         }
         self.entries = None;
-        let Some(database) = &mut self.database else { return Ok(None) };
-        Ok(database.next_part(part_bytes)?.map(StatePart::Database))
+        let Some(database_view) = &mut self.database else { return Ok(None) };
+        Ok(database_view.next_part(target_part_bytes)?.map(StatePart::Database))
     }
 }

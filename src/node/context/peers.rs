@@ -31,11 +31,11 @@ impl Context {
             | FormationState::Removed => Token::default(),
         };
         // After a member is listed, operators decide whether it votes, and its configuration has no effect.
-        let votes = match self.listing_of(self.config.id) {
+        let should_be_voter = match self.listing_of(self.config.id) {
             Some(current_listing) => current_listing.votes,
             None => self.config.votes,
         };
-        Listing { address: self.config.address.clone(), token, votes }
+        Listing { address: self.config.address.clone(), token, votes: should_be_voter }
     }
 
     /// Returns the rejection that redirects a caller to the leader.
@@ -96,8 +96,8 @@ impl Context {
     /// Returns the state of the links, except those to former members that do not answer.
     pub(in crate::node) fn peer_status(&self) -> Vec<PeerStatus> {
         let mut peers = self.links.status();
-        let was_recovered = self.cluster_state.forced_recovery().is_some();
-        if was_recovered {
+        let is_after_forced_recovery = self.cluster_state.forced_recovery().is_some();
+        if is_after_forced_recovery {
             let needed_addresses = self.needed_addresses();
             peers.retain(|peer| {
                 let is_connected = self.links.node_at(&peer.name).is_some();

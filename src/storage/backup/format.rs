@@ -119,11 +119,11 @@ pub(crate) struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    pub(crate) fn begin(mut out: W, format: Format) -> io::Result<Writer<W>> {
-        out.write_all(&MAGIC)?;
-        out.write_all(&format.number().to_le_bytes())?;
+    pub(crate) fn begin(mut output: W, format: Format) -> io::Result<Writer<W>> {
+        output.write_all(&MAGIC)?;
+        output.write_all(&format.number().to_le_bytes())?;
         Ok(Writer {
-            out,
+            out: output,
             checksum: format.checksum_seed(),
             pending_changes: Vec::new(),
             pending_bytes: 0,
@@ -232,21 +232,21 @@ impl<R: Read> Reader<R> {
     pub(super) fn read_frame(&mut self) -> Result<BackupFrame, BackupError> {
         let truncated_error = |_| BackupError::Damaged("it is truncated".to_owned());
         let mut length_field = [0; size_of::<u64>()];
-        let mut stored_checksum = [0; size_of::<u64>()];
+        let mut checksum_field = [0; size_of::<u64>()];
         self.input.read_exact(&mut length_field).map_err(truncated_error)?;
-        self.input.read_exact(&mut stored_checksum).map_err(truncated_error)?;
+        self.input.read_exact(&mut checksum_field).map_err(truncated_error)?;
         let length = u64::from_le_bytes(length_field);
         if length > FRAME_BYTES_MAX {
             return Err(BackupError::Damaged(format!("a piece has an impossible length of {length} bytes")));
         }
         // The buffer grows as data arrives, so that a damaged length cannot cause a huge allocation.
         let mut encoded_frame = Vec::new();
-        let read_bytes = self.input.by_ref().take(length).read_to_end(&mut encoded_frame)?;
-        if to_u64(read_bytes) != length {
+        let read_length = self.input.by_ref().take(length).read_to_end(&mut encoded_frame)?;
+        if to_u64(read_length) != length {
             return Err(BackupError::Damaged("it is truncated".to_owned()));
         }
         self.checksum = xxh3_64_with_seed(&encoded_frame, self.checksum);
-        if self.checksum != u64::from_le_bytes(stored_checksum) {
+        if self.checksum != u64::from_le_bytes(checksum_field) {
             return Err(BackupError::Damaged("the checksum of a piece does not match".to_owned()));
         }
         codec::decode_state(&encoded_frame).map_err(|error| BackupError::Damaged(error.to_string()))

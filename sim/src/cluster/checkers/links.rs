@@ -56,8 +56,8 @@ struct Link {
 
 impl NodeState {
     /// Returns whether a long poll for metadata changes has waited since an earlier step, and nothing was applied meanwhile.
-    fn has_poll_waited_idle(&self, id: RequestId, applied_index: LogIndex) -> bool {
-        let has_applied = applied_index != self.applied_index || self.has_just_applied;
+    fn has_poll_waited_idle(&self, id: RequestId, reply_applied_index: LogIndex) -> bool {
+        let has_applied = reply_applied_index != self.applied_index || self.has_just_applied;
         !has_applied && !self.step_requests.contains(&id)
     }
 
@@ -175,13 +175,13 @@ impl Links {
         if node_state.heartbeats_since_fetch > 0 && !is_following() {
             node_state.heartbeats_since_fetch = 0;
         }
-        let heartbeats = node_state.heartbeats_since_fetch;
-        if heartbeats <= HEARTBEATS_WITHOUT_FETCH_MAX {
+        let heartbeat_count = node_state.heartbeats_since_fetch;
+        if heartbeat_count <= HEARTBEATS_WITHOUT_FETCH_MAX {
             return Ok(());
         }
         broken(
             Rule::Records,
-            format!("node {node} follows a partition, and has not fetched for {heartbeats} heartbeats"),
+            format!("node {node} follows a partition, and has not fetched for {heartbeat_count} heartbeats"),
         )
     }
 

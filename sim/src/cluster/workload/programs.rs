@@ -34,24 +34,28 @@ impl Programs {
         let shape = &scenario.shape;
         let seed = scenario.root().child("programs", 0);
         let new_actor = || world.actor(environment, seed);
-        let is_restricted = shape.restricts && tenants::is_supported_by(app);
+        let has_access_control = shape.restricts && tenants::is_supported_by(app);
         let mut programs: Vec<BoxFuture<()>> =
-            if is_restricted { access_programs(scenario, new_actor) } else { Vec::new() };
+            if has_access_control { access_programs(scenario, new_actor) } else { Vec::new() };
         // In a run with access control, these actors have a client name that the policy restricts.
         let new_restricted_actor =
-            || new_actor().with_identity(is_restricted.then(tenants::program_identity));
+            || new_actor().with_identity(has_access_control.then(tenants::program_identity));
         if shape.has_partitions() {
             programs.extend(topic_programs(shape, new_restricted_actor));
         }
         let has_key_value_store = app.coordinates();
         if has_key_value_store {
-            let coordination_plan = coordination::Plan::draw(&mut seed.stream("coordination", 0));
+            let coordination_workload = coordination::Plan::draw(&mut seed.stream("coordination", 0));
             for number in 0..shape.coordinators {
-                programs.push(coordination_plan.program(new_restricted_actor(), number, app.is_built_in()));
+                programs.push(coordination_workload.program(
+                    new_restricted_actor(),
+                    number,
+                    app.is_built_in(),
+                ));
             }
-            let group_plan = group::Plan::draw(&mut seed.stream("group", 0));
+            let group_workload = group::Plan::draw(&mut seed.stream("group", 0));
             for _ in 0..shape.group_members {
-                programs.push(group_plan.clone().program(new_restricted_actor()));
+                programs.push(group_workload.clone().program(new_restricted_actor()));
             }
         }
         programs.extend(fault_programs(scenario, has_key_value_store, new_actor));
@@ -111,7 +115,8 @@ fn fault_programs(
         programs.push(Box::pin(procedures::run_procedures(new_actor(), procedure_windows)));
     }
     // The nodes that join after a recovery have IDs that an operator has chosen, which rules out join tokens.
-    let uses_tokens = shape.successors == 0 && !shape.has_upgrade() && scenario.world == WorldKind::Pure;
+    let can_use_join_tokens =
+        shape.successors == 0 && !shape.has_upgrade() && scenario.world == WorldKind::Pure;
     for window in scenario.faults.iter().cloned() {
         if window.fault.kind().is_operator_request() {
             programs.push(Box::pin(operator::request_operation(new_actor(), window)));
@@ -119,7 +124,9 @@ fn fault_programs(
             programs.push(Box::pin(coordination::garble_state(new_actor(), window)));
         } else if matches!(window.fault, Fault::Divergence { .. }) && has_key_value_store {
             programs.push(Box::pin(coordination::probe_results(new_actor(), window)));
-        } else if matches!(window.fault, Fault::Recovery { .. } | Fault::Restore { .. }) && uses_tokens {
+        } else if matches!(window.fault, Fault::Recovery { .. } | Fault::Restore { .. })
+            && can_use_join_tokens
+        {
             programs.push(Box::pin(procedures::enroll_around_data_loss(new_actor(), window)));
         } else if window.fault == Fault::Poison && has_key_value_store {
             programs.push(Box::pin(coordination::send_poison(new_actor(), window)));
@@ -147,16 +154,16 @@ fn topic_programs(shape: &Shape, new_actor: impl Fn() -> Actor) -> Vec<BoxFuture
         .map(|_| generator::program(new_actor(), Role::Administrator))
         .collect();
     // Opens the partition manager that the producers and consumers share.
-    let process_actor = new_actor();
+    let manager_actor = new_actor();
     let producers = records::Workload::new(&new_actor);
     let consumer_actors = [new_actor(), new_actor()];
-    if shape.has_scheduled_upgrade() && process_actor.one_in(2) {
+    if shape.has_scheduled_upgrade() && manager_actor.one_in(2) {
         programs.push(Box::pin(operator::raise_feature_level(new_actor())));
     }
     programs.push(Box::pin(async move {
         let Some(manager) = records::open_manager(
-            &process_actor,
-            &process_actor.open_client(Caller::Client),
+            &manager_actor,
+            &manager_actor.open_client(Caller::Client),
             Phase::WorkOver,
         )
         .await

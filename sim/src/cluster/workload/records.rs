@@ -49,9 +49,9 @@ impl Workload {
             let random_acks = actor.pick([Acks::All, Acks::Leader, Acks::None]).expect("there are three");
             let acks = if index == ANY_ACKS_PRODUCER { random_acks } else { Acks::All };
             let shape = actor.shape();
-            let may_calls_fail = shape.trial.is_none();
+            let calls_may_fail = shape.trial.is_none();
             let has_short_timeout =
-                index == SHORT_TIMEOUT_PRODUCER && shape.has_hasty_producer && may_calls_fail;
+                index == SHORT_TIMEOUT_PRODUCER && shape.has_hasty_producer && calls_may_fail;
             let timeout = if shape.has_defaults {
                 ProducerSettings::default().timeout
             } else if has_short_timeout {
@@ -237,7 +237,7 @@ pub(super) async fn send(
             None => producer.send(record).await,
         }
     };
-    let began_ns = actor.progress().now_ns;
+    let started_at_ns = actor.progress().now_ns;
     let started_at = Instant::now();
     // `call_needing` reports the outer error, which is a violation whenever the topic can commit. The inner error is
     // reported below, and is a violation only while the leaders are steady.
@@ -256,7 +256,7 @@ pub(super) async fn send(
         Ok(Err(error)) => {
             let needs = Needs::SteadyLeaders(topic);
             let failure = Some(format!("a record has failed: {error}"));
-            actor.report_call(began_ns, needs, failure);
+            actor.report_call(started_at_ns, needs, failure);
         }
         Ok(Ok(written)) => match written.offset {
             Some(offset) if acks == Acks::All => {
@@ -274,15 +274,15 @@ pub(super) async fn send(
 }
 
 /// Checks that records are consecutive. Reports the first, a random one and the last.
-pub(super) fn report_records(actor: &Actor, partition: PartitionId, records: &[Consumed]) {
+pub(super) fn report_records(actor: &Actor, partition: PartitionId, consumed_records: &[Consumed]) {
     if let Some([previous, next]) =
-        records.array_windows().find(|[previous, next]| previous.offset.next() != next.offset)
+        consumed_records.array_windows().find(|[previous, next]| previous.offset.next() != next.offset)
     {
         let description =
             format!("a consumer of {partition} got offset {} after {}", next.offset, previous.offset);
         actor.report_violation(Rule::Records, description);
     }
-    let samples = [records.first(), actor.pick(records), records.last()];
+    let samples = [consumed_records.first(), actor.pick(consumed_records), consumed_records.last()];
     for Consumed { offset, record, .. } in samples.into_iter().flatten() {
         actor.report_response(ClientResponse::Record {
             partition,

@@ -63,10 +63,10 @@ pub(super) fn variants(rng: &mut Stream, from: NodeId, mut message: Message) -> 
         Message::Beat(heartbeat) if rng.chance(1, 2) => heartbeat.registration.node = node_id(NON_MEMBER),
         Message::Beat(heartbeat) => heartbeat.registration.rack = Some("r".repeat(RACK_BYTES_MAX + 1)),
         // A batch of ISR changes gets many duplicates, or a leader that is not a member.
-        Message::Alterations(alterations) if rng.chance(1, 2) => {
-            *alterations = vec![alterations[0].clone(); BURST_COPY_COUNT];
+        Message::Alterations(isr_changes) if rng.chance(1, 2) => {
+            *isr_changes = vec![isr_changes[0].clone(); BURST_COPY_COUNT];
         }
-        Message::Alterations(alterations) => alterations[0].leader = node_id(NON_MEMBER),
+        Message::Alterations(isr_changes) => isr_changes[0].leader = node_id(NON_MEMBER),
         Message::Forwards { wanted: proposals, .. } => {
             let (call, proposal) = &mut proposals[0];
             // The name of the sender becomes undecodable.
@@ -87,12 +87,12 @@ pub(super) fn variants(rng: &mut Stream, from: NodeId, mut message: Message) -> 
         }
         Message::Records(ReplicaMessage::Fetched(deliveries)) => {
             for delivery in deliveries {
-                let fetch = &mut delivery.fetched.fetch;
-                if fetch.leader_epoch != REPAIR_EPOCH {
+                let answered_fetch = &mut delivery.fetched.fetch;
+                if answered_fetch.leader_epoch != REPAIR_EPOCH {
                     continue;
                 }
                 // Half of the responses also name the wrong offset.
-                fetch.at = fetch.at.plus(rng.below(2));
+                answered_fetch.at = answered_fetch.at.plus(rng.below(2));
                 mutate_repair_batches(rng, &mut delivery.records);
             }
         }

@@ -91,33 +91,34 @@ impl Fixture {
             return;
         }
         let new_nodes: Vec<RingNode> = (0..rng.between(1, 3)).map(|_| random_node(rng)).collect();
-        let mut nodes = self.nodes.clone();
-        let mut rendezvous = self.rendezvous.clone();
+        let mut nodes_copy = self.nodes.clone();
+        let mut rendezvous_copy = self.rendezvous.clone();
         // The ring adds all nodes or none. Adding them to the copies one by one finds the error that it must return.
         let mut expected = Ok(());
         for node in &new_nodes {
-            let is_valid = node.weight > 0 && !nodes.contains_key(&node.id);
-            let result = rendezvous.add(node.clone());
+            let is_valid = node.weight > 0 && !nodes_copy.contains_key(&node.id);
+            let result = rendezvous_copy.add(node.clone());
             assert_eq!(result.is_ok(), is_valid, "adding {node:?}: {result:?}");
             if !is_valid {
                 expected = result;
                 break;
             }
-            nodes.insert(node.id.clone(), node.clone());
+            nodes_copy.insert(node.id.clone(), node.clone());
         }
         assert_eq!(self.ring.add_nodes(new_nodes), expected);
         if expected.is_ok() {
-            self.nodes = nodes;
-            self.rendezvous = rendezvous;
+            self.nodes = nodes_copy;
+            self.rendezvous = rendezvous_copy;
         }
     }
 
     /// Rings are equal if they have the same nodes and number of points, regardless of their histories.
     fn check_equality(&self, rng: &mut Stream, previous: &Fixture) {
-        let points_per_weight = self.points_per_weight * *pick(rng, &[1, 2]);
-        let mut rebuilt_ring = HashRing::new(points_per_weight);
+        let rebuilt_points_per_weight = self.points_per_weight * *pick(rng, &[1, 2]);
+        let mut rebuilt_ring = HashRing::new(rebuilt_points_per_weight);
         assert_eq!(rebuilt_ring.add_nodes(previous.nodes.values().cloned()), Ok(()));
-        let should_be_equal = points_per_weight == self.points_per_weight && self.nodes == previous.nodes;
+        let should_be_equal =
+            rebuilt_points_per_weight == self.points_per_weight && self.nodes == previous.nodes;
         assert_eq!(self.ring == rebuilt_ring, should_be_equal);
     }
 
@@ -146,8 +147,9 @@ impl Fixture {
         assert_eq!(ranking.len(), self.nodes.len());
         assert_eq!(self.rendezvous.owner(key), ranking.first().copied(), "owner of key {key}");
         let score = |id: &str| hash::score(key, hash::node(id));
-        let is_ranked = ranking
-            .is_sorted_by(|a, b| score(a) >= score(b) || self.nodes[*a].weight > self.nodes[*b].weight);
+        let is_ranked = ranking.is_sorted_by(|earlier, later| {
+            score(earlier) >= score(later) || self.nodes[*earlier].weight > self.nodes[*later].weight
+        });
         assert!(is_ranked, "{ranking:?} is not ranked by the scores for key {key}");
         for policy in [RackPolicy::Ignore, RackPolicy::Spread] {
             assert_eq!(

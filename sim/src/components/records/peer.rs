@@ -134,8 +134,15 @@ impl World {
     /// Draws a batch that begins at `first_offset`. One in ten has a defect, and one in ten an old timestamp.
     fn random_batch(&mut self, first_offset: Offset, epoch: LeaderEpoch) -> Batch {
         let EncodedRecords { count, records } = self.random_records();
-        let stamp = self.random_stamp();
-        let mut batch = Batch { first: first_offset, epoch, count, stamp, time: self.wall_clock, records };
+        let producer_stamp = self.random_stamp();
+        let mut batch = Batch {
+            first: first_offset,
+            epoch,
+            count,
+            stamp: producer_stamp,
+            time: self.wall_clock,
+            records,
+        };
         match self.rng.below(50) {
             0 => batch.first = self.random_offset_near_log(),
             1 => batch.count = 0,

@@ -94,16 +94,16 @@ struct PeerBinary {
 /// The node replays all entries after the snapshot, each with the version that was active at its index. An uncommitted entry
 /// activates a version only if `includes_uncommitted` is set, as in a forced recovery.
 pub(in crate::node) fn check_log_versions(
-    rules: &Rules,
+    binary_rules: &Rules,
     recovered_log: &Recovered,
     includes_uncommitted: bool,
 ) -> Result<(), StartError> {
     let mut active_rules = ClusterState::rules_in(&recovered_log.snapshot.state)?;
     // The first error about a version whose commands must be replayed. An error about the final version takes precedence.
-    let mut replay_check = Ok(());
+    let mut replay_result = Ok(());
     let is_initial_snapshot = recovered_log.snapshot.at == BIRTH;
     if !is_initial_snapshot {
-        replay_check = rules.check_replay(active_rules.as_ref());
+        replay_result = binary_rules.check_replay(active_rules.as_ref());
     }
     for entry in &recovered_log.entries {
         let Some(content) = entry.command() else { continue };
@@ -111,16 +111,16 @@ pub(in crate::node) fn check_log_versions(
         match ControlEntry::read(content) {
             Some(ControlEntry::InForce(next_rules)) if takes_effect => active_rules = Some(next_rules),
             // The entry has a command for the state machine.
-            None if replay_check.is_ok() && command_in(content).is_some() => {
-                replay_check = rules.check_replay(active_rules.as_ref())
+            None if replay_result.is_ok() && command_in(content).is_some() => {
+                replay_result = binary_rules.check_replay(active_rules.as_ref())
             }
             Some(_) | None => {}
         }
     }
     if let Some(active_rules) = &active_rules {
-        rules.check(active_rules)?;
+        binary_rules.check(active_rules)?;
     }
-    replay_check.map_err(StartError::from)
+    replay_result.map_err(StartError::from)
 }
 
 /// Returns whether the cluster has applied no command, so that it need not begin with version 1.
@@ -152,7 +152,8 @@ impl BinaryVersions {
         &mut self,
         machine: &dyn StateMachine,
     ) -> Result<(), StartError> {
-        let encode_result = calls::freeze(machine).and_then(|copy| read_back::encode(|| copy.state.write()));
+        let encode_result =
+            calls::freeze(machine).and_then(|frozen_copy| read_back::encode(|| frozen_copy.state.write()));
         let encoded_state = encode_result.map_err(|RestoreError(reason)| StartError::InitialState(reason))?;
         self.initial_state_hash = Some(xxh3_64(&encoded_state));
         Ok(())
@@ -250,9 +251,9 @@ impl BinaryVersions {
             return is_bootstrapping_peer && self.must_drop_until_introduced(cx, from);
         };
         let acts_as_member = is_between_members(message) || matches!(message, PeerMessage::Formation(_));
-        let has_other_machine = !binary.rules.is_same_machine(&self.own)
+        let is_mismatched = !binary.rules.is_same_machine(&self.own)
             || (is_bootstrapping_peer && self.has_other_initial_state(cx, binary));
-        if !acts_as_member || !has_other_machine {
+        if !acts_as_member || !is_mismatched {
             return false;
         }
         if let PeerMessage::Formation(formation::Message::Greeting { address, .. }) = message {
@@ -260,7 +261,7 @@ impl BinaryVersions {
             cx.add_temporary_peer(from, address);
         }
         let binary = self.peer_binaries.get_mut(&from).expect("it was found above");
-        let is_new_problem =
+        let is_new_mismatch =
             binary.last_ignored_at.is_none_or(|at| cx.now.saturating_since(at) > PROBLEM_TTL);
         binary.last_ignored_at = Some(cx.now);
         if binary.next_request_at <= cx.now {
@@ -268,7 +269,7 @@ impl BinaryVersions {
             binary.next_request_at = cx.now + cx.election_timeout_max();
             self.request_introduction(cx, from);
         }
-        if is_new_problem && cx.raft.is_some() {
+        if is_new_mismatch && cx.raft.is_some() {
             self.report_mismatch(cx);
         }
         true
@@ -311,11 +312,13 @@ impl BinaryVersions {
     pub(in crate::node) fn mismatch_refusal(&self, cx: &Context) -> Option<Refusal> {
         let is_recent = |at: Instant| cx.now.saturating_since(at) <= PROBLEM_TTL;
         // A node without a cluster may be waiting for that peer, so the mismatch is a problem even without a recent message.
-        let is_problem = |binary: &PeerBinary| {
+        let has_mismatch_to_report = |binary: &PeerBinary| {
             !binary.rules.is_same_machine(&self.own)
                 && (cx.raft.is_none() || binary.last_ignored_at.is_some_and(is_recent))
         };
-        if let Some((peer, binary)) = self.peer_binaries.iter().find(|(_, binary)| is_problem(binary)) {
+        if let Some((peer, binary)) =
+            self.peer_binaries.iter().find(|(_, binary)| has_mismatch_to_report(binary))
+        {
             let reason = OtherRules::name_mismatch(&binary.rules, &self.own).to_string();
             return Some(Refusal::NotTakenIn { peer: *peer, reason });
         }
@@ -433,12 +436,12 @@ impl BinaryVersions {
         let last_rules = self.last_appended_rules.as_ref().or(cx.cluster_state.rules());
         let has_next_version =
             last_rules.is_none() || matches!(self.next_version_after(cx, last_rules), NextVersion::Ready(_));
-        let is_new_leader = cx.leadership_start.is_some_and(|start| {
+        let is_within_wait_time = cx.leadership_start.is_some_and(|start| {
             cx.now < start.at + cx.election_timeout_max() * VERSION_WAIT_ELECTION_TIMEOUTS
         });
         let may_activate =
             cx.metadata().feature_level() >= MACHINE_VERSIONS || is_raising_initial_feature_level(cx);
-        has_next_version && may_activate && is_new_leader
+        has_next_version && may_activate && is_within_wait_time
     }
 
     /// Checks that this binary supports the version that was active when a snapshot was taken.

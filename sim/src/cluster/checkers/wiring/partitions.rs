@@ -68,8 +68,8 @@ impl Checkers {
     }
 
     /// Checks what a member of the consumer group reports about the records that were delivered to it.
-    pub fn on_delivery(&mut self, delivery: GroupReport) {
-        let verdict = self.groups.on_delivery(delivery, &self.records);
+    pub fn on_delivery(&mut self, report: GroupReport) {
+        let verdict = self.groups.on_delivery(report, &self.records);
         self.record_check(Rule::Groups, verdict);
     }
 
@@ -79,24 +79,25 @@ impl Checkers {
     }
 
     /// Checks a node that was restored from the backup that began at [`Self::on_backup_start`].
-    pub fn check_backup(&mut self, restored: &Restored) {
+    pub fn check_backup(&mut self, restored_node: &Restored) {
         // The model of the log checks the topics in the backup later. Its records are checked here.
-        self.claim_backup(restored);
+        self.claim_backup(restored_node);
         let latest_metadata = newest_metadata(&self.replayed_log, &self.metadata);
-        let verdict = self.records.check_backup(restored, latest_metadata);
+        let verdict = self.records.check_backup(restored_node, latest_metadata);
         // The rule about the survivor of a forced recovery covers backups, too.
         self.record_check(Rule::Survivor, verdict);
     }
 
     /// Checks the replicas of `node`, if it has any.
-    pub fn check_replicas(&mut self, node: u64, replicas: Option<&Replicas>, metadata: &Metadata) {
+    pub fn check_replicas(&mut self, node: u64, replicas: Option<&Replicas>, node_metadata: &Metadata) {
         if !self.one_cluster.is_foreign(node)
             && let Some(replicas) = replicas
         {
-            let verdict = self.records.on_drained(node, replicas, metadata);
+            let verdict = self.records.on_drained(node, replicas, node_metadata);
             self.record_verdict(verdict);
-            let latest_metadata = newest_metadata(&self.replayed_log, &self.metadata).unwrap_or(metadata);
-            let verdict = self.records.check_reassignments(node, metadata, latest_metadata);
+            let latest_metadata =
+                newest_metadata(&self.replayed_log, &self.metadata).unwrap_or(node_metadata);
+            let verdict = self.records.check_reassignments(node, node_metadata, latest_metadata);
             self.record_verdict(verdict);
         }
     }

@@ -288,10 +288,10 @@ impl World {
 
     /// Puts all other members into the table of each member, without any message.
     fn introduce_all(&mut self) {
-        let records: Vec<_> = self.running().map(|(_, swim)| *swim.record()).collect();
+        let member_records: Vec<_> = self.running().map(|(_, swim)| *swim.record()).collect();
         for slot in 0..self.hosts.len() {
             if let Some(swim) = &mut self.hosts[slot].swim {
-                for record in records.iter().filter(|record| record.id != id_of(slot)) {
+                for record in member_records.iter().filter(|record| record.id != id_of(slot)) {
                     swim.introduce(record);
                 }
             }
@@ -699,8 +699,8 @@ impl World {
         if is_lost || !fits_mtu || is_refused {
             return;
         }
-        if let Some(ppm) = self.ingress_loss_ppm.get(&recipient)
-            && self.network_rng.chance(*ppm, 1_000_000)
+        if let Some(loss_ppm) = self.ingress_loss_ppm.get(&recipient)
+            && self.network_rng.chance(*loss_ppm, 1_000_000)
         {
             return;
         }
