@@ -15,6 +15,8 @@ const EPOCHS_MAX: usize = 8;
 /// A stored position encodes its cluster ID as the offset `CLUSTER_ID_BASE + ID`. No log reaches that offset, and it is below
 /// 2^53, so that JSON keeps it exactly.
 const CLUSTER_ID_BASE: u64 = 1 << 52;
+/// The leader epoch under which a stored position lists that offset.
+const CLUSTER_ID_EPOCH: LeaderEpoch = LeaderEpoch::new(0);
 
 /// The position of a consumer in a partition.
 ///
@@ -30,8 +32,8 @@ pub struct RecordPosition {
     offset: Offset,
     /// Leader epochs of the last records that were read, oldest first, each with the first offset that was read in it.
     epochs: Vec<(LeaderEpoch, Offset)>,
-    /// Leader epoch that was current when the consumer started, so that no record before those in `epochs` has a higher one. `None`
-    /// if that is unknown, or once an epoch was forgotten.
+    /// Leader epoch that was current when the consumer started. No record that the consumer has skipped can have a higher
+    /// epoch. `None` if it is unknown, or once `epochs` has dropped its oldest element.
     begun_in: Option<LeaderEpoch>,
     /// Cluster in which the position was validated, if that is known.
     cluster: Option<ClusterId>,
@@ -56,7 +58,7 @@ impl From<RecordPosition> for StoredPosition {
         let RecordPosition { partition, offset, mut epochs, begun_in, cluster } = position;
         if let Some(cluster_id) = cluster {
             let encoded_cluster_id = Offset::new(CLUSTER_ID_BASE).plus(cluster_id.value());
-            epochs.insert(0, (LeaderEpoch::new(0), encoded_cluster_id));
+            epochs.insert(0, (CLUSTER_ID_EPOCH, encoded_cluster_id));
         }
         StoredPosition { partition, offset, epochs, begun_in }
     }
@@ -67,7 +69,7 @@ impl From<StoredPosition> for RecordPosition {
         let StoredPosition { partition, offset, mut epochs, begun_in } = stored;
         let mut cluster = None;
         if let Some((first_epoch, first_offset)) = epochs.first()
-            && *first_epoch == LeaderEpoch::new(0)
+            && *first_epoch == CLUSTER_ID_EPOCH
             && first_offset.value() >= CLUSTER_ID_BASE
         {
             cluster = Some(ClusterId::new(first_offset.value() - CLUSTER_ID_BASE));
@@ -149,7 +151,8 @@ impl RecordPosition {
     /// Returns whether a record with this offset and leader epoch proves that its log has diverged from the log that was read.
     /// `offset` must be before the position.
     pub(super) fn contradicts(&self, offset: Offset, epoch: LeaderEpoch) -> bool {
-        match self.epochs.iter().rfind(|(_, first_offset)| *first_offset <= offset) {
+        let epoch_at_offset = self.epochs.iter().rfind(|(_, first_offset)| *first_offset <= offset);
+        match epoch_at_offset {
             Some((expected_epoch, _)) => epoch != *expected_epoch,
             // A record that the consumer has skipped cannot have been written after the consumer started.
             None => self.begun_in.is_some_and(|start_epoch| epoch > start_epoch),

@@ -36,12 +36,12 @@ pub(super) const INDEX_MAX: u64 = 1 << 60;
 const SENT_ENTRIES_PER_STEP: usize = 4096;
 /// Maximum number of bytes that appends read in one step.
 const SENT_BYTES_PER_STEP: u64 = 4 * 1024 * 1024;
-/// Number of entries that each follower still gets after the limit of a step is reached.
+/// Maximum number of entries in an append after the limit of a step is reached.
 const ENTRIES_PER_FOLLOWER_MIN: usize = 16;
 /// Number of entries at the end of the log that [`Log::last_command`] searches.
 const COMMAND_SEARCH_ENTRIES: usize = 16;
 
-/// How much raft-rs has read from the log for appends in this step. Each step resets it, so images omit it.
+/// How much raft-rs has read from the log for appends in this step. Each step resets it, so it is not serialized.
 #[derive(Clone, Debug, Default)]
 struct ReadUsage {
     entry_count: Cell<usize>,
@@ -52,7 +52,7 @@ struct ReadUsage {
 
 impl ReadUsage {
     fn has_reached_limit(&self) -> bool {
-        // The simulator may lower the limit.
+        // This is `SENT_ENTRIES_PER_STEP`, unless the simulator has lowered it with the knob.
         let entries_max = Knob::SentPerStep.or(SENT_ENTRIES_PER_STEP);
         self.entry_count.get() >= entries_max || self.bytes.get() >= SENT_BYTES_PER_STEP
     }
@@ -253,6 +253,7 @@ impl Log {
 
     /// Returns the entries in `first_index..=last_index` that are in memory.
     fn range(&self, first_index: LogIndex, last_index: LogIndex) -> impl Iterator<Item = &eraftpb::Entry> {
+        // A range that begins before the first entry in memory is read from offset 0.
         let start_offset = to_usize(first_index.value().saturating_sub(self.first_entry_index()));
         self.entries.iter_from(start_offset).take_while(move |entry| entry.index <= last_index.value())
     }
@@ -308,7 +309,7 @@ impl Log {
         self.entries.back().map_or(self.start.index.value(), |entry| entry.index)
     }
 
-    /// Returns the number of indexes from the first one in memory up to and including `index`.
+    /// Returns the number of indexes from the first one in memory up to and including `index`, or 0 if `index` is earlier.
     fn count_up_to(&self, index: u64) -> usize {
         self.offset_of(index + 1).unwrap_or(0)
     }
@@ -357,20 +358,20 @@ impl Storage for Log {
         }
         let bytes_max = max_size.into().unwrap_or(raft::NO_LIMIT);
         let mut entries = Vec::new();
-        let mut bytes = 0_u64;
+        let mut total_bytes = 0_u64;
         for entry in self.entries.iter_from(start_offset).take(entry_count) {
             entries.push(entry.clone());
             // An approximate size, to stop early. `limit_size` below applies the exact one.
             let entry_bytes = raft::util::entry_approximate_size(entry);
-            bytes = bytes.saturating_add(to_u64(entry_bytes));
-            if bytes > bytes_max {
+            total_bytes = total_bytes.saturating_add(to_u64(entry_bytes));
+            if total_bytes > bytes_max {
                 break;
             }
         }
         raft::util::limit_size(&mut entries, Some(bytes_max));
         if is_for_append {
             let next_index = entries.last().map_or(low, |last| last.index + 1);
-            self.read_usage.record(entries.len(), bytes, next_index);
+            self.read_usage.record(entries.len(), total_bytes, next_index);
         }
         Ok(entries)
     }
@@ -418,10 +419,12 @@ impl Recovered {
     }
 
     pub(super) fn into_log(self, id: NodeId) -> Result<Log, RecoveryError> {
-        if !self.snapshot.membership.is_sound() {
+        let are_member_sets_consistent = self.snapshot.membership.is_sound();
+        if !are_member_sets_consistent {
             return Err(RecoveryError::Members);
         }
-        if !self.snapshot.membership.has_known(id) {
+        let is_or_was_member = self.snapshot.membership.has_known(id);
+        if !is_or_was_member {
             return Err(RecoveryError::NotAMember(id));
         }
         Log::recover(self.snapshot, self.hard_state, self.entries)

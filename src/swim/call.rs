@@ -1,7 +1,8 @@
 //! Tracks the open calls to other members, and dispatches questions and answers.
 //!
 //! A *call* is an RPC on a stream: its request is a [`Question`], and its response is an [`Answer`]. A *card* in either is
-//! the record of a member, with its metadata if that is small.
+//! the record of a member, with its metadata if that is small. The *accused* are members that the sender considers dead and
+//! the receiver live. A member's *epoch* extends SWIM's incarnation number across restarts.
 
 use super::state::{Call, Calls, Purpose};
 use super::table::BUCKET_COUNT;
@@ -10,7 +11,7 @@ use crate::base::id::NodeId;
 
 /// Maximum number of open calls. When it is reached, no further ones are started.
 const OPEN_CALLS_MAX: usize = 64;
-/// Number of periods after which a call counts as failed, even if the driver has not reported a failure.
+/// Number of protocol periods after which a call counts as failed, even if the driver has not reported a failure.
 const CALL_TIMEOUT_PERIODS: u32 = 10;
 
 /// Approximate number of cards, IDs or bucket hashes that fill one datagram.
@@ -50,7 +51,7 @@ impl Swim {
 
     /// Answers a question from another member immediately.
     pub(super) fn handle_question(&mut self, call_id: CallId, from: NodeId, question: Question) {
-        // Only a ping may come with this member's own ID: it is how two processes detect that they share one.
+        // Only a ping may come with this member's own ID: it is how two processes detect that they share an ID.
         let is_impersonation = from == self.config.id && question != Question::Ping;
         let exceeds_rate_limit = !self.rate_limit.try_spend(from, rate_limit_cost(&question));
         if is_impersonation {
@@ -142,5 +143,7 @@ fn rate_limit_cost(question: &Question) -> u16 {
         Question::Digest(_) => BUCKET_COUNT,
         Question::Exchange { wanted, cards, accused } => wanted.len() + cards.len() + accused.len(),
     };
-    u16::try_from(1 + item_count / ITEMS_PER_DATAGRAM).unwrap_or(u16::MAX)
+    // Even a question without items fills one datagram.
+    let datagram_count = 1 + item_count / ITEMS_PER_DATAGRAM;
+    u16::try_from(datagram_count).unwrap_or(u16::MAX)
 }

@@ -1,4 +1,6 @@
 //! Starts a run on a thread of its own. The calling thread is its watchdog, which fails a run that hangs.
+//!
+//! Both threads share the [`Journal`], which records the events and the outcome of the run.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -41,7 +43,7 @@ impl Runner {
         self.run(plan.clone(), FaultSource::Plan, until_ms)
     }
 
-    /// Repeats a run if it may have been cold, which means that it has initialized lazy statics of the program.
+    /// Repeats a run if it may have been *cold*: the first in this process to initialize some lazy static.
     ///
     /// A lazy static may create a `HashMap`, which changes the hash keys of all later maps. With a seeded standard library,
     /// a cold run can therefore differ from all others. So this returns the second outcome, unless only the first run has failed.
@@ -73,7 +75,7 @@ impl Runner {
         let thread_main = move || {
             route_panics_to(&thread_journal);
             let _tracing_guard = collect_events();
-            // The scheduler lives outside of the closure, so that it can be torn down after a panic.
+            // The scheduler lives outside of `run_scheduler`, so that it can be torn down after a panic.
             let mut scheduler = None;
             let run_scheduler = || {
                 // This panics if the configuration is invalid.
@@ -118,12 +120,13 @@ fn run_watchdog(journal: &Journal, outcome_receiver: &Receiver<Outcome>, timeout
     if let Some(outcome) = outcome {
         return outcome;
     }
-    let actor_name = match journal.live_actor() {
+    // If the running code belongs to no live process, it is a destructor of a process that has crashed.
+    let culprit = match journal.live_actor() {
         Some(actor) => format!("a task of {}", journal.name_of(actor)),
         None => "a destructor".to_owned(),
     };
     let text = format!(
-        "{actor_name} has kept simulated time from advancing for {timeout:?} of real time.\n\
+        "{culprit} has kept simulated time from advancing for {timeout:?} of real time.\n\
          Either it blocks its thread, or it loops without waiting for a timer or the network; `yield_now` is not enough.\n\
          A closure in `spawn_blocking` that does not end has the same effect.\n\
          With `seeded_std`, so does a blocking wait with a timeout, because `Instant` stands still in it.\n\

@@ -143,13 +143,15 @@ impl Grant {
             return self.access == Access::Write
                 && matches!(self.resource, Resource::Produce | Resource::Topic);
         }
+        // `Write` is greater than `Read`, and includes it.
         self.resource == resource && self.access >= access
     }
 
     /// Returns whether these grants give write access to all names of every kind of resource.
     pub(super) fn is_full_access(grants: &[Grant]) -> bool {
-        let empty_prefix = "";
-        Grant::all(Access::Write, empty_prefix).iter().all(|required| grants.contains(required))
+        // The empty prefix matches all names.
+        let required_grants = Grant::all(Access::Write, "");
+        required_grants.iter().all(|required| grants.contains(required))
     }
 }
 

@@ -1,4 +1,7 @@
-//! The replicated restrictions and revocations.
+//! The replicated access policy: the grants that restrict clients, and the revoked names and certificates.
+//!
+//! A [`Principal`] is the name in a certificate, and [`Caller`] is its role: client, operator or node. A [`Sender`] is a
+//! principal together with the certificate that it has used.
 
 use core::fmt;
 use std::sync::Arc;
@@ -84,7 +87,8 @@ impl Change {
             }
             // These variants need `ACCESS_CHANGES` themselves, even if their grants need less.
             Change::Grant(_, grants) | Change::Withdraw(_, grants) => {
-                grants.iter().map(Grant::required_level).fold(ACCESS_CHANGES, u16::max)
+                let grants_level = grants.iter().map(Grant::required_level).max().unwrap_or(ACCESS_CONTROL);
+                grants_level.max(ACCESS_CHANGES)
             }
             Change::Unrestrict(_) | Change::Revoke(_) | Change::Reinstate(_) => ACCESS_CONTROL,
         }
@@ -222,8 +226,8 @@ impl Policy {
         }
         let is_checked =
             |revocation: &Revocation| should_check_name || !matches!(revocation, Revocation::Name(_));
-        let mut candidates = possible_revocations(sender).filter(is_checked);
-        let Some(revocation) = candidates.find(|revocation| self.revoked.get(revocation).is_some()) else {
+        let is_in_effect = |revocation: &Revocation| self.revoked.get(revocation).is_some();
+        let Some(revocation) = possible_revocations(sender).filter(is_checked).find(is_in_effect) else {
             return Ok(());
         };
         let advice = match revocation {
@@ -335,8 +339,8 @@ impl Policy {
     /// Releases that predate the level can decode the remaining policy.
     pub(crate) fn split_off_grants(&mut self, level: u16) -> Vec<Change> {
         let mut changes = Vec::new();
-        let original = self.clone();
-        for (client, grants) in original.clients() {
+        let original_policy = self.clone();
+        for (client, grants) in original_policy.clients() {
             let lower_level_count = grants.partition_point(|grant| grant.required_level() < level);
             let (lower_level_grants, higher_level_grants) = grants.split_at(lower_level_count);
             if !higher_level_grants.is_empty() {

@@ -60,8 +60,9 @@
 //! * A client can end its session by sending an empty command with the sequence number [`Ticket::END`].
 //! * A keep-alive also acknowledges responses, so that the session discards them.
 //!
-//! From feature level 5, an entry names its caller, and a session belongs to the caller that opened it. From level 6, a
-//! restricted client has a quota, and operators can end sessions. See `docs/operate/access.md#sessions`.
+//! From feature level 5, an entry names its caller (the authenticated sender of the proposal), and a session belongs to the
+//! caller that opened it. From level 6, a restricted client has a quota of sessions, and operators can end sessions. See
+//! `docs/operate/access.md#sessions`.
 
 mod administration;
 mod caller;
@@ -153,12 +154,14 @@ impl Proposal {
     /// Encodes the entry that a leader appends at `time`, without naming a caller.
     #[must_use]
     pub fn seal(&self, time: ClusterTime) -> Bytes {
-        self.seal_into(&mut BytesMut::new(), time, None)
+        let caller_info = None;
+        self.seal_into(&mut BytesMut::new(), time, caller_info)
     }
 
     /// Estimates the buffer capacity that [`Proposal::seal_into`] needs, in bytes. A metadata command is not counted.
     pub(crate) fn estimated_entry_bytes(&self) -> usize {
-        self.command().map_or(0, Bytes::len) + ENTRY_OVERHEAD_BYTES
+        let command_bytes = self.command().map_or(0, Bytes::len);
+        command_bytes + ENTRY_OVERHEAD_BYTES
     }
 
     /// Like [`Proposal::seal`], but prefixes the entry with `caller_info`, and writes it into the spare capacity of

@@ -1,4 +1,7 @@
-//! What the controller remembers of a node: its last heartbeat, its fitness to lead, and how often it was fenced (*flapped*).
+//! What the controller remembers of a node: its last heartbeat, whether it is fit to lead, and how often it was fenced.
+//!
+//! As in Kafka, a node is *fenced* when its heartbeats stop. To be unfenced, it must send them *steadily*, without a gap, for
+//! a *hold time* that grows with each recent fencing (*flap*). A node is *unfit* while it is degraded, as by a full or slow disk.
 
 use core::time::Duration;
 
@@ -12,7 +15,7 @@ use crate::partition::metadata::{NodeRecord, NodeState};
 
 /// Time without a heartbeat after which a node that is not in the metadata is forgotten.
 const UNREGISTERED_NODE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum number of recent fencings that are counted. With so many doublings, any hold time has reached its maximum.
+/// Maximum number of recent fencings that are counted. The hold time doubles with them, so this many reach its maximum.
 const FLAPS_MAX: u32 = 16;
 
 /// A process that sends heartbeats for a node.
@@ -58,7 +61,7 @@ pub(super) struct UnfitPeriods {
     pub since: Option<Instant>,
     /// Whether the current period has lasted long enough for the node to lose its leaderships.
     pub is_sustained: bool,
-    /// Number of recent periods that were sustained.
+    /// Number of recent periods that were sustained, that is, that cost the node its leaderships.
     pub count: u32,
     /// Time before which the node gets no leadership. It is in the past unless the node was recently unfit.
     pub ineligible_until: Instant,
@@ -112,14 +115,13 @@ impl Watch {
         } else {
             &mut self.claimant
         };
-        let steady_since = match sender_slot {
-            Some(previous)
-                if previous.process() == process
-                    && now.saturating_since(previous.received_at) <= steady_gap_max =>
-            {
-                previous.steady_since
-            }
-            Some(_) | None => now,
+        let steady_since = if let Some(previous) = sender_slot.as_ref()
+            && previous.process() == process
+            && now.saturating_since(previous.received_at) <= steady_gap_max
+        {
+            previous.steady_since
+        } else {
+            now
         };
         *sender_slot = Some(HeartbeatSender { heartbeat, received_at: now, steady_since });
     }
@@ -178,6 +180,7 @@ impl Watch {
             return self.flaps;
         }
         let halvings = now.saturating_since(last_fenced_at).as_nanos() / half_life.as_nanos();
+        // Each bit of the shift halves the count.
         self.flaps.unbounded_shr(saturating_u32(halvings))
     }
 

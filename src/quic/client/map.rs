@@ -1,4 +1,7 @@
-//! The client's methods for the built-in key-value store.
+//! The client's methods for the built-in key-value store, which some released names call the *map*.
+//!
+//! A client's `namespace` is its key prefix. Its methods `key`, `range`, `scan` and `transaction` add the prefix to a request,
+//! and `page` and `transacted` remove it from a result.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -103,7 +106,8 @@ impl Client {
         while let Some(next_key) = page.next {
             // `page.at` is the revision that the page was read at. It is 0 while the store has no history, which below feature
             // level 5 lasts until the first transaction. The next page is then read at the latest revision.
-            let revision = if page.at > LogIndex::default() { Some(page.at) } else { None };
+            let has_history = page.at > LogIndex::new(0);
+            let revision = if has_history { Some(page.at) } else { None };
             let scan = Scan { at: revision, ..Scan::of(range.clone().starting_at(next_key)) };
             page = self.scan(scan).await?;
             entries.append(&mut page.entries);
@@ -118,7 +122,6 @@ impl Client {
     /// Returns [`ClientError::Refused`] if [`Scan::at`] is no longer in the store's history. Otherwise fails like
     /// [`Client::query`].
     pub async fn scan(&self, scan: Scan) -> Result<Page, ClientError> {
-        // The namespace adds the client's prefix to the keys of a request, and removes it from those of a result.
         let prefixed_scan = self.namespace.scan(scan);
         let prefixed_page = self.query_store(&Query::Scan(prefixed_scan)).await?;
         Ok(self.namespace.page(prefixed_page))
@@ -179,6 +182,7 @@ impl Client {
         let prefixed_result = match decode_if_supported(self.propose(command.clone()).await?)? {
             Some(prefixed_result) => prefixed_result,
             None => {
+                // The cluster does not support transactions yet. Raise its feature level, and retry once.
                 self.raise_feature_level_uncached().await?;
                 decode_if_supported(self.propose(command).await?)?.ok_or_else(not_upgraded_error)?
             }
@@ -226,6 +230,7 @@ impl ClientSession {
 
 /// Decodes the result of a transaction. Returns `None` if the cluster does not support transactions yet.
 fn decode_if_supported(committed: Committed) -> Result<Option<Transacted>, ClientError> {
+    // The outer result is that of the decoding, and the inner one is that of the store.
     match kv::decode_answer(&committed.answer) {
         Ok(Ok(result)) => Ok(Some(result)),
         Ok(Err(Refusal::FeatureLevel { .. })) => Ok(None),

@@ -1,7 +1,11 @@
 //! [`ClientSession`]: exactly-once commands.
 //!
-//! [`Numbers`] is the sans-IO state of a session: it assigns the sequence numbers, and interprets the replies. [`Place`] is that of
-//! an entry in the queue of a [lock or another recipe](super::recipes). This module sends their requests, and waits.
+//! This module sends the requests of two sans-IO types, and waits for the replies:
+//!
+//! * [`Numbers`] is the state of a session. `begin` assigns a sequence number, `answered` handles the reply to its command,
+//!   and `end` frees it.
+//! * [`Place`] is the state of one entry in the queue of a [lock or another recipe](super::recipes). `change` and `query`
+//!   return its next transaction or query, and `changed` and `answered` handle their results.
 
 use core::time::Duration;
 use std::sync::{Arc, Mutex};
@@ -37,12 +41,12 @@ pub(super) enum Releasable {
     QueueEntry(Box<Place>),
 }
 
-/// When a participant that leaves a queue continues.
+/// When [`ClientSession::leave_queue`] returns.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(super) enum LeaveMode {
-    /// As soon as its entry is removed.
+    /// As soon as the queue entry is removed.
     Immediately,
-    /// When the other participants of its barrier have left, too.
+    /// When the other participants of the barrier have left, too.
     WaitForOthers,
 }
 
@@ -85,9 +89,9 @@ pub struct ClientSession {
     sequence_numbers: Arc<Mutex<Numbers>>,
     /// Held by the command that gets the next sequence number, so that commands are numbered in FIFO order.
     numbering_lock: Arc<AsyncMutex<()>>,
-    /// Notified when a command has released its sequence number, and when the session has ended.
+    /// Notified when a command has freed its sequence number, and when the session has ended.
     number_freed: Arc<Notify>,
-    /// Whether the commands of this clone release something, so that they are still sent during a graceful shutdown.
+    /// Whether the commands of this clone release a lock or the like, so that they are still sent during a graceful shutdown.
     is_releasing: bool,
 }
 
@@ -236,11 +240,11 @@ impl ClientSession {
             if self.is_releasing { self.client.begin_release() } else { self.client.begin_write().await? };
         let mut is_renumbered = false;
         // The timeout starts once the command has a sequence number, and a retry under a new number does not restart it.
-        let mut first_deadline = None;
+        let mut command_deadline = None;
         loop {
             let number_guard = self.assign_sequence_number(is_renumbered).await?;
             let deadline =
-                *first_deadline.get_or_insert_with(|| self.client.now() + self.client.request_timeout());
+                *command_deadline.get_or_insert_with(|| self.client.now() + self.client.request_timeout());
             if let Some(reply) = self.send_command(number_guard.number, &command, deadline).await? {
                 return expect_committed(reply);
             }
@@ -268,11 +272,14 @@ impl ClientSession {
             Request::Propose(Proposal::Once { ticket, command: command.clone() })
         };
         // A shutdown already waits for this command, so `Admitted` sends it even while the client drains.
-        let (reply, call) = self.client.call_until(deadline, &make_request, RequestKind::Admitted).await?;
-        lock(&self.sequence_numbers).answered(self.client.now(), sequence_number, reply, &call)
+        let (reply, retry_state) =
+            self.client.call_until(deadline, &make_request, RequestKind::Admitted).await?;
+        lock(&self.sequence_numbers).answered(self.client.now(), sequence_number, reply, &retry_state)
     }
 
     /// Assigns the next sequence number, as soon as the limit on commands in flight allows.
+    ///
+    /// `is_renumbered` says that the command is being retried, because the session has rejected its earlier number.
     async fn assign_sequence_number(
         &self,
         is_renumbered: bool,
@@ -298,7 +305,7 @@ impl ClientSession {
         self.client.fail_if_reached(Stage::Stopping).await?;
         let releasing_session = self.clone_for_release();
         queue_entry.leave(&lock(&self.sequence_numbers));
-        // `place.removal` returns the transaction that removes the entry, or `None` while an earlier command that could
+        // `removal` returns the transaction that removes the entry, or `None` while an earlier command that could
         // recreate the entry is in flight.
         let removal = loop {
             let number_freed = self.number_freed.notified();
@@ -315,8 +322,8 @@ impl ClientSession {
         // `removed` fails only if the entry was already gone.
         let was_in_queue = queue_entry.removed(&transacted, waits_for_others).is_ok();
         // Finish leaving. At a barrier, this can wait for the other participants.
-        let wait_timeout = None;
-        match releasing_session.wait_for_turn(&mut queue_entry, wait_timeout).await {
+        let no_timeout = None;
+        match releasing_session.wait_for_turn(&mut queue_entry, no_timeout).await {
             Err(ClientError::Closed) if waits_for_others => Err(ClientError::Unknown(
                 "the participant has left the barrier, but its client was closed before the others had"
                     .to_owned(),
@@ -382,7 +389,7 @@ impl ClientSession {
     }
 }
 
-/// The sequence number of a command in flight. It is released when the caller stops waiting, whatever the outcome.
+/// The sequence number of a command in flight. It is freed when the caller stops waiting, whatever the outcome.
 struct SequenceNumberGuard<'a> {
     session: &'a ClientSession,
     number: u64,
@@ -410,9 +417,9 @@ impl Client {
         let deadline = self.now() + self.request_timeout();
         let make_request = || Request::Propose(Proposal::Open { lifetime });
         match self.call_until(deadline, &make_request, RequestKind::Plain).await? {
-            (Reply::Opened { session: id }, call) => {
+            (Reply::Opened { session: id }, retry_state) => {
                 // Each attempt opens a session of its own, so only the last one counts.
-                let numbers = Numbers::new(id, LeaseTime::new(lifetime, call.attempt_started_at()));
+                let numbers = Numbers::new(id, LeaseTime::new(lifetime, retry_state.attempt_started_at()));
                 Ok(ClientSession {
                     end_on_drop: None,
                     client: self.clone(),

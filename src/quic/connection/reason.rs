@@ -1,4 +1,4 @@
-//! Reasons why connections fail or are rejected, for logs and metrics.
+//! The causes of failed or rejected connections, for logs and metrics.
 
 use quinn::ConnectionError;
 
@@ -16,7 +16,7 @@ const PROTOCOL_VERSION: u64 = 70;
 const CERTIFICATE_REQUIRED: u64 = 116;
 const NO_APPLICATION_PROTOCOL: u64 = 120;
 
-/// Reason why a connection is rejected. The variants are described as the rejecting side sees them.
+/// The cause of a connection's rejection. The variants are described as the rejecting side sees them.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(in crate::quic) enum RejectionCause {
     /// The peer sent no certificate.
@@ -87,7 +87,7 @@ impl RejectionCause {
         }
     }
 
-    /// Checks whether a certificate was missing or has failed verification. A later revocation or expiry does not count.
+    /// Returns whether a certificate was missing or has failed verification. A later revocation or expiry does not count.
     pub(in crate::quic) fn is_certificate_error(self) -> bool {
         matches!(
             self,
@@ -98,7 +98,7 @@ impl RejectionCause {
         )
     }
 
-    /// Returns the reason for a failed handshake, from the TLS alert that either side sent (RFC 8446 §6.2).
+    /// Returns the cause of a failed handshake, from the TLS alert that either side sent (RFC 8446 §6.2).
     pub(in crate::quic) fn of(error: &ConnectionError) -> RejectionCause {
         let code = match error {
             ConnectionError::TransportError(error) => u64::from(error.code),

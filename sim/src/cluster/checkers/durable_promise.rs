@@ -17,6 +17,7 @@ use super::{Rule, Verdict, broken};
 /// Keeps a copy of each disk.
 #[derive(Default)]
 pub struct DurablePromise {
+    /// The copies, by node ID.
     disks: SortedMap<u64, Disk>,
     /// What the disk of each node contained before each of its wipes.
     wiped_disks: SortedMap<u64, Vec<Durable>>,
@@ -38,7 +39,7 @@ struct Disk {
 }
 
 impl DurablePromise {
-    /// Records that the cluster continues with `node` alone, whose disk holds this state.
+    /// Records a forced recovery or a restore: the cluster continues with `node` alone, whose disk holds `durable`.
     pub fn on_recovery(&mut self, node: u64, durable: &Durable) {
         let disk = Disk { durable: durable.clone(), is_recovering: true, ..Disk::default() };
         *self = DurablePromise { disks: SortedMap::from([(node, disk)]), wiped_disks: SortedMap::new() };
@@ -51,7 +52,8 @@ impl DurablePromise {
         // A batch may refer to a snapshot that it installs, or up to which it compacts the log. Either must be saved already,
         // except the initial snapshot of a cluster, whose position is `BIRTH`.
         for snapshot in batch.snapshot.iter().chain(&batch.compact) {
-            if snapshot.at != BIRTH && disk.saved_snapshot != Some(snapshot.at) && !disk.is_recovering {
+            let must_be_saved = snapshot.at != BIRTH && !disk.is_recovering;
+            if must_be_saved && disk.saved_snapshot != Some(snapshot.at) {
                 let description =
                     format!("node {node} names the snapshot at {:?}, which is not saved", snapshot.at);
                 return broken(Rule::DurablePromise, description);
@@ -91,7 +93,7 @@ impl DurablePromise {
         Some(batch)
     }
 
-    /// Checks the state `recovered` that `node` started with.
+    /// Checks the state that `node` has recovered from its disk at a start.
     pub fn on_start(&mut self, node: u64, recovered: &Durable) -> Verdict {
         let disk = self.disks.entry(node).or_default();
         let mut with_in_flight = disk.durable.clone();
@@ -112,7 +114,7 @@ impl DurablePromise {
         broken(Rule::DurablePromise, description)
     }
 
-    /// Checks whether the disk of `node` belongs to a member of a cluster.
+    /// Returns whether the disk of `node` belongs to a member of a cluster.
     pub fn is_member(&self, node: u64) -> bool {
         let Some(disk) = self.disks.get(&node) else { return false };
         let formation_state = &disk.durable.standing;
@@ -129,7 +131,7 @@ impl DurablePromise {
         self.wiped_disks.entry(node).or_default().push(durable);
     }
 
-    /// Checks whether `node` has an entry of this index and term, or had it before its disk was wiped.
+    /// Returns whether `node` has an entry of this index and term, or had it before its disk was wiped.
     pub fn has_had_entry(&self, node: u64, index: LogIndex, term: Term) -> bool {
         // Entries that a snapshot replaces count as well, since a snapshot contains only committed entries.
         let has_entry_on = |durable: &Durable| {
@@ -200,12 +202,15 @@ impl DurablePromise {
 impl Disk {
     /// Returns the highest index that the node would still know to be committed after a crash.
     fn commit_index(&self) -> LogIndex {
-        let installed_snapshot = self.durable.snapshot.as_ref().map(|snapshot| snapshot.at);
-        let newest_snapshot = installed_snapshot.into_iter().chain(self.saved_snapshot).max();
-        match newest_snapshot {
-            Some(at) => self.durable.hard_state.commit.max(at.index),
-            None => self.durable.hard_state.commit,
+        let mut commit_index = self.durable.hard_state.commit;
+        // A snapshot contains only committed entries.
+        if let Some(installed_snapshot) = &self.durable.snapshot {
+            commit_index = commit_index.max(installed_snapshot.at.index);
         }
+        if let Some(saved_at) = self.saved_snapshot {
+            commit_index = commit_index.max(saved_at.index);
+        }
+        commit_index
     }
 }
 
@@ -295,7 +300,7 @@ fn has_reached_term(durable: &Durable, term: Term) -> bool {
     durable.hard_state.term >= term
 }
 
-/// Checks that the vote for `candidate` in `term` is durable, or that the disk has a later term.
+/// Returns whether the vote for `candidate` in `term` is durable, or is obsolete because the disk has a later term.
 fn has_voted(durable: &Durable, term: Term, candidate: u64) -> bool {
     let hard_state = durable.hard_state;
     let is_recorded = hard_state.term == term && hard_state.vote.map(NodeId::value) == Some(candidate);
@@ -303,8 +308,11 @@ fn has_voted(durable: &Durable, term: Term, candidate: u64) -> bool {
 }
 
 fn has_log_up_to(durable: &Durable, index: LogIndex) -> bool {
-    let snapshot_index = durable.snapshot.as_ref().map(|snapshot| snapshot.at.index).unwrap_or_default();
-    let last_index = durable.entries.last().map_or(snapshot_index, |entry| entry.at.index);
+    let last_index = match (durable.entries.last(), &durable.snapshot) {
+        (Some(last_entry), _) => last_entry.at.index,
+        (None, Some(snapshot)) => snapshot.at.index,
+        (None, None) => LogIndex::new(0),
+    };
     index <= last_index
 }
 

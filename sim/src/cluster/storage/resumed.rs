@@ -7,8 +7,8 @@ use rivven_cluster::driver::{Folder, Owner, ReadOnly, SegmentStorage, Storage as
 use rivven_cluster::formation::FormationState;
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::node::Durable;
-use rivven_cluster::partition::log::{Log, Logs, Stored};
-use rivven_cluster::partition::replica::producers::Sequel;
+use rivven_cluster::partition::log::{Log, Logs, Stored as LogSummary};
+use rivven_cluster::partition::replica::producers::Sequel as SequenceCheck;
 use rivven_cluster::sorted_map::SortedMap;
 
 /// The checksum salt with which a store is opened only to be read. Its value does not matter.
@@ -50,10 +50,11 @@ pub(crate) fn with_batches_from_full_read<F: Folder>(
 /// Returns whether the logs in `resumed` have the same offsets, leader epochs and high watermarks as `full_logs`.
 pub(crate) fn has_same_extents(resumed: &Durable, full_logs: &Logs<()>) -> bool {
     // `Logs::stored` returns the summary of each log.
-    let extent = |summary: Stored| (summary.partition, summary.start, summary.end, summary.epochs);
-    let resumed_extents = resumed.logs.stored().into_iter().map(extent);
-    let full_extents = full_logs.stored().into_iter().map(extent);
-    resumed_extents.eq(full_extents) && watermarks(&resumed.logs).eq(watermarks(full_logs))
+    let compared_fields =
+        |summary: LogSummary| (summary.partition, summary.start, summary.end, summary.epochs);
+    let resumed_summaries = resumed.logs.stored().into_iter().map(compared_fields);
+    let full_summaries = full_logs.stored().into_iter().map(compared_fields);
+    resumed_summaries.eq(full_summaries) && watermarks(&resumed.logs).eq(watermarks(full_logs))
 }
 
 fn watermarks<T>(logs: &Logs<T>) -> impl Iterator<Item = Offset> {
@@ -67,10 +68,10 @@ fn watermarks<T>(logs: &Logs<T>) -> impl Iterator<Item = Offset> {
 /// If the summaries do not match the batches.
 pub(crate) fn with_batches_from_logs(mut resumed: Durable, full_logs: &Logs<()>) -> Durable {
     let describe = |logs: &Logs<()>| {
-        let key_fields = |summary: Stored| {
+        let shown_fields = |summary: LogSummary| {
             (summary.partition, summary.start..summary.end, summary.high_watermark, summary.epochs)
         };
-        Vec::from_iter(logs.stored().into_iter().map(key_fields))
+        Vec::from_iter(logs.stored().into_iter().map(shown_fields))
     };
     assert!(
         has_same_extents(&resumed, full_logs),
@@ -83,6 +84,7 @@ pub(crate) fn with_batches_from_logs(mut resumed: Durable, full_logs: &Logs<()>)
         let is_summary_only = Log::batches(resumed_log).next().is_none();
         assert!(is_summary_only, "a start lists each batch");
         for batch in log.batches() {
+            // `with` copies the header of the batch, and `place` inserts the copy at its offset.
             let batch_without_records = batch.with(());
             resumed_log.place(batch_without_records);
         }
@@ -104,7 +106,7 @@ pub(crate) fn check_producers(durable: &Durable, may_lack_producers: impl Fn(Par
         if may_lack_producers(summary.partition) {
             continue;
         }
-        // The stamp of a batch is its producer ID and sequence number.
+        // The `stamp` of a batch is its producer ID and sequence number, and `first` is its base offset.
         let mut last_by_producer = SortedMap::new();
         for batch in log.batches() {
             if batch.first >= log.start()
@@ -117,7 +119,7 @@ pub(crate) fn check_producers(durable: &Durable, may_lack_producers: impl Fn(Par
             // A retry of the batch must be recognized as a duplicate.
             let sequence_check = summary.producers.judge(stamp, batch.count);
             let is_detected_as_retry =
-                matches!(sequence_check, Sequel::Repeats(original) if original.first == batch.first);
+                matches!(sequence_check, SequenceCheck::Repeats(original) if original.first == batch.first);
             assert!(
                 is_detected_as_retry,
                 "a start forgets the last batch of a producer in {partition}: {batch:?}"

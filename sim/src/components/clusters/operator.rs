@@ -1,4 +1,6 @@
 //! Draws what the operator does to the hosts, and the faults that they suffer.
+//!
+//! The *binary* of a host is modelled by its state machine, a [`Journal`], whose [`Rules`] are its name and supported versions.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -34,7 +36,7 @@ enum Action {
     AdminRequest,
     /// Sends a request about join tokens.
     TokenRequest,
-    /// Sends messages of nodes that run on no host.
+    /// Sends messages of *strangers*: nodes that run on no host.
     InjectStrangers,
     /// Starts a new node that joins a cluster.
     Join,
@@ -63,7 +65,7 @@ enum RestartChange {
     Binary,
     /// The disk is emptied.
     Wipe,
-    /// The disk is emptied, and records that its state was damaged.
+    /// The disk is emptied, except for a marker that says that its former state was damaged.
     Damage,
     /// The operator recovers the node as the only member.
     Recover,
@@ -263,7 +265,7 @@ impl Operator<'_> {
     }
 
     fn restart(&mut self, mut host: HostNumber, change: RestartChange) {
-        // Only a wipe uses this draw.
+        // Only a wipe uses this mistake, but each restart draws it.
         let forgets_peers = self.draw_mistake();
         let fleet = &mut *self.fleet;
         let mut installation = fleet.installations[&host].clone();
@@ -303,11 +305,12 @@ impl Operator<'_> {
                 } else {
                     RecoveryCommand::Restore
                 };
-                let is_independent = false;
-                fleet.begin_generation(&mut installation, recovery_command, is_independent);
+                let gets_new_cluster_id = false;
+                fleet.begin_generation(&mut installation, recovery_command, gets_new_cluster_id);
                 if fleet.rng.chance(1, 2) {
                     fleet.isolated_hosts = [host].into();
                 }
+                // The recovered node may move to another host.
                 if fleet.rng.chance(1, 2) {
                     host = fleet.random_host();
                     installation.config.address = address(host);
@@ -319,7 +322,7 @@ impl Operator<'_> {
     }
 }
 
-/// Draws the actions of a run. Each occurs in the list as often as its weight says, and three occur once in any case.
+/// Draws the list from which a run picks its actions: three basic ones, and each enabled action repeated by its weight.
 fn random_action_mix(fleet: &mut Fleet) -> Vec<Action> {
     let mut actions = vec![Action::AdminRequest, Action::Join, Action::Restart(RestartChange::Nothing)];
     for (action, weight) in ACTIONS {
@@ -334,11 +337,13 @@ fn random_action_mix(fleet: &mut Fleet) -> Vec<Action> {
 
 /// Draws the installation from which each node is derived. A node replaces the ID, the address and the peers.
 fn random_template(fleet: &mut Fleet) -> Installation {
-    let mut config = Config::new(node_id(1), address(1), BTreeSet::new());
+    let mut config = Config::new(node_id(1), address(FIRST_HOST), BTreeSet::new());
     config.timing.heartbeat_interval = Duration::from_millis(160);
+    // A node waits this long for an existing cluster before it bootstraps a new one.
     config.limits.founding_delay = Duration::from_millis(400);
-    // Zero disables the check of a node's own address, and the replacement of voters.
+    // Zero disables the check of a node's own address.
     config.limits.address_cache_time = Duration::from_secs(fleet.rng.below(2));
+    // Zero disables the replacement of unresponsive voters.
     config.limits.replace_after = Duration::from_secs(fleet.pick(&[0, 2, 900]));
     config.limits.snapshot_entries = fleet.pick(&[4, 30, 1000]);
     config.limits.retained_entries = 2;

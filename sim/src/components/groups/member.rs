@@ -1,4 +1,7 @@
-//! A simulated group member: its sans-IO machines, its application, and their messages.
+//! A simulated member of a consumer group: its sans-IO machines, its application, and their messages.
+//!
+//! A member's [`Group`] runs its side of the group protocol against the key-value *store*, and a [`Reader`] reads each
+//! assigned partition. A *token* is the fencing token of one assignment. A member is identified by its session.
 
 use core::time::Duration;
 
@@ -17,6 +20,10 @@ use super::{AssignedReader, Event, FAULTS_END_MILLIS, Mark, Member, World, resul
 const REVOCATION_TIMEOUT_MILLIS: u64 = 1500;
 /// Interval at which a member polls its timers and the topic.
 const TICK_MILLIS: u64 = 150;
+/// Maximum delay before a read that has found no records is repeated, while faults are injected.
+const READ_RETRY_MILLIS_MAX: u64 = 200;
+/// Maximum delay before such a read is repeated after the faults have ended.
+const QUIET_READ_RETRY_MILLIS_MAX: u64 = 3000;
 /// Maximum bytes of records that a reader requests at a time.
 const READ_BYTES_MAX: u32 = 1000;
 
@@ -49,8 +56,11 @@ impl World {
         let session = self.next_entry_context().index;
         let partition_count = self.partition_count();
         let commit_interval = Duration::from_millis(self.rng.between(1, 2500));
-        let hand_over_within = Duration::from_millis(REVOCATION_TIMEOUT_MILLIS);
-        let settings = GroupSettings { commit_interval, hand_over_within, ..GroupSettings::default() };
+        let settings = GroupSettings {
+            commit_interval,
+            hand_over_within: Duration::from_millis(REVOCATION_TIMEOUT_MILLIS),
+            ..GroupSettings::default()
+        };
         let group = Group::join(self.keys.clone(), session, settings, partition_count, self.now());
         let readers = SortedMap::new();
         self.members.insert(
@@ -182,7 +192,6 @@ impl World {
                     self.schedule(session, Event::Query(Query::Watch { range, after }))
                 }
                 GroupOutput::Transact(transaction) => self.schedule(session, Event::Transact(transaction)),
-                // In these three outputs, `partition_number` is that of a partition.
                 GroupOutput::Start { number: partition_number, token, position } => {
                     let reader = match position {
                         Some(committed_position) => Reader::resume(committed_position),
@@ -254,7 +263,7 @@ impl World {
             has_reader,
             "whether partition {partition_number} is read"
         );
-        // The taken records stop counting as work when the member loses their partition.
+        // `has_work` holds while the application has unfinished records of a partition that the member still owns.
         let still_owns_partition = member.group.has_work();
         if self.processes_in_chunks && still_owns_partition {
             return self.finish_chunk(member, &taken);
@@ -318,9 +327,13 @@ impl World {
         }
     }
 
-    /// Repeats a read that has found no records after a random interval.
+    /// Repeats a read after a random delay, because it has found no records.
     fn poll_later(&mut self, session: LogIndex, read: Event) {
-        let delay_max_millis = if self.now_millis < FAULTS_END_MILLIS { 200 } else { 3000 };
+        let delay_max_millis = if self.now_millis < FAULTS_END_MILLIS {
+            READ_RETRY_MILLIS_MAX
+        } else {
+            QUIET_READ_RETRY_MILLIS_MAX
+        };
         let delay_millis = self.rng.between(1, delay_max_millis);
         self.queue.push(self.now_millis + delay_millis, (session, read));
     }
@@ -331,7 +344,7 @@ impl World {
             if divergence_offset.is_some() {
                 self.mark(Mark::LogDiverged);
             } else {
-                // The reader cannot tell where the logs diverge, so it reads the whole partition again.
+                // The reader cannot tell where the logs diverge, so any record of the partition may be delivered again.
                 if let Some(partition) = self.partitions.get(&partition_number) {
                     self.repeatable_records.extend(partition.retained_values());
                 }

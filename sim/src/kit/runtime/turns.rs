@@ -36,7 +36,7 @@ struct State {
     rng: Stream,
     /// The thread that has the turn.
     running_thread: u64,
-    /// Threads that have not ended.
+    /// Threads that have not ended, including the running one.
     live_threads: BTreeSet<u64>,
     /// Number of the thread that was started last.
     last_thread_number: u64,
@@ -47,8 +47,8 @@ struct State {
 impl State {
     /// Gives the turn to a random thread, and returns its number.
     fn switch_thread(&mut self) -> u64 {
-        let index = below(&mut self.rng, self.live_threads.len());
-        let next_thread = self.live_threads.iter().nth(index);
+        let random_index = below(&mut self.rng, self.live_threads.len());
+        let next_thread = self.live_threads.iter().nth(random_index);
         // The index is in range, because the main thread never leaves the set.
         self.running_thread = next_thread.copied().unwrap_or(MAIN_THREAD);
         self.running_thread

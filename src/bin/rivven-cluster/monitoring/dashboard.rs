@@ -23,7 +23,8 @@ struct Panel {
     title: String,
     description: String,
     query: String,
-    /// Grafana's ID of the unit, such as `Bps` for bytes per second, or `short` for a plain number.
+    /// Grafana's ID of the unit: `Bps` is bytes per second, `ops` operations per second, `none` a plain number, and `short`
+    /// an abbreviated one.
     unit: &'static str,
     /// Whether it shows the latest value instead of a graph.
     is_stat: bool,
@@ -71,7 +72,7 @@ fn is_deprecated_alias(metric: &Metric) -> bool {
     metric.meaning.starts_with("former name")
 }
 
-/// Returns the stats at the top of the overview. In their queries, the suffix `JOB` stands for the label selector of the job.
+/// Returns the stats at the top of the overview.
 fn overview_stats() -> [Panel; 4] {
     let stat = |title: &str, description: &str, query: &str| Panel {
         title: title.to_owned(),
@@ -81,6 +82,7 @@ fn overview_stats() -> [Panel; 4] {
         unit: "none",
         is_stat: true,
     };
+    // The placeholder `JOB` after the name of a metric is replaced by the label selector of the Prometheus job.
     [
         stat("leaders", "nodes that lead the cluster; expect 1", "sum(rivven_is_leaderJOB)"),
         stat("ready nodes", "expect all, except during a restart", "sum(rivven_readyJOB)"),
@@ -97,7 +99,7 @@ fn overview_stats() -> [Panel; 4] {
     ]
 }
 
-/// Returns the graphs of the overview.
+/// Returns the graphs of the overview: the request rate, the leader changes, and the 99th percentile of each histogram.
 fn overview_graphs() -> Vec<Panel> {
     let graph = |title: String, description: &str, query: String, unit| Panel {
         title,

@@ -1,6 +1,7 @@
 //! The fetch requests of a consumer. They outlast a call that is cancelled or times out, so that no transfer is repeated.
 //!
-//! A [`Question`] is what a request asks of the partition's leader.
+//! A *read* is one fetch request to the partition's leader. Its [`Question`] says which records it asks for, and its
+//! [`Answer`] contains them. [`Unanswered`] is the error of a read that was rejected, has failed or has timed out.
 //!
 //! A consumer with a backlog reads ahead, because one request at a time cannot fill a long, fast link:
 //!
@@ -32,7 +33,8 @@ use crate::quic::client::leader_request::{ExpectedLog, LeaderRequest, RequestOut
 
 /// Number of prefetches that are allowed even if they exceed the flow-control window.
 const PREFETCHES_MIN: usize = 2;
-/// Maximum number of prefetches: eight for each chunk of the window, since a range can be much smaller than a chunk.
+/// Maximum number of prefetches. A *chunk* is a fixed fraction of the flow-control window. A range can be much smaller than
+/// that, so eight are allowed for each chunk.
 const PREFETCHES_MAX: usize = 8 * CHUNKS_PER_WINDOW;
 /// A request for a range allows this multiple of the estimated size, in case the records are larger than the last ones.
 const HEADROOM_FACTOR: usize = 2;
@@ -42,7 +44,7 @@ const HEADROOM_FACTOR: usize = 2;
 pub(super) struct Fetcher {
     /// The request at the consumer's position.
     current_request: Option<LeaderRequest>,
-    /// Consecutive ranges after that request.
+    /// The reads of consecutive ranges after `current_request`.
     prefetches: VecDeque<Prefetch>,
 }
 
@@ -74,8 +76,8 @@ pub(super) async fn wait_for_read(
 }
 
 fn read_timeout(target: &TargetPartition, question: &Question) -> Duration {
-    let wait_for_records = question.as_consume().map_or(Duration::ZERO, |consume| consume.wait);
-    target.manager.client().request_timeout() + wait_for_records
+    let long_poll_time = question.as_consume().map_or(Duration::ZERO, |consume| consume.wait);
+    target.manager.client().request_timeout() + long_poll_time
 }
 
 /// Returns whether an earlier read can answer `question`: it has the same kind and offset, and waits no longer.
@@ -235,6 +237,7 @@ impl RangeSize {
 /// Returns the question for a range that has about `estimated_bytes`.
 fn range_question(range_start: Offset, range_end: Offset, estimated_bytes: usize) -> Question {
     let bytes_max = saturating_u32(HEADROOM_FACTOR * estimated_bytes);
+    // Without `from_anybody`, only the leader may answer.
     let consume = Consume { from: range_start, bytes: bytes_max, wait: Duration::ZERO, from_anybody: false };
     Question::Range(consume, range_end)
 }

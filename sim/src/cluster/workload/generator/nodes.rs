@@ -1,6 +1,8 @@
 //! Calls about the Raft membership, and calls that address one node.
 //!
-//! The closure of a [claim](Actor::claim) says whether a state of the model explains a result; `None` if it cannot tell.
+//! Results are checked in two ways. [`Actor::require`] asserts a condition at once. [`Actor::claim`] asserts that some
+//! state of the reference model, within a window of the log, explains the result. Its closure tests one state, and returns
+//! `None` if it cannot tell.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -25,12 +27,12 @@ pub(super) async fn call(caller: &Caller) -> CallResult {
     } else {
         actor.call(client.members_of_any_node()).await.ok()?
     };
-    // A learner may not have started yet, so it is avoided if the run demands that each call succeeds.
+    // In a *trial*, each call must succeed. It avoids members whose role (`part`) is learner, which may not have started yet.
     let are_failures_allowed = actor.shape().trial.is_none();
     let candidates =
         listing.members.iter().filter(|member| are_failures_allowed || member.part != Part::Learner);
     let MemberStatus { node, address, .. } = actor.pick(candidates)?.clone();
-    // The listing may be stale. A leader's has match indexes, which show the branch of the log that it belongs to.
+    // The listing may be stale. A leader's listing has match indexes, which identify the branch of the log that it is from.
     let model_window = match listing.members.iter().filter_map(|member| member.matched).max() {
         Some(match_index) => When::InBranchOf(match_index),
         None => When::ANY_SO_FAR,
@@ -62,15 +64,18 @@ async fn transfer_leadership(caller: &Caller, node: NodeId) -> CallResult {
     let new_leader = actor.call(client.transfer_leadership(target)).await.ok()?;
     let is_expected = match target {
         Some(_) => new_leader == target,
+        // Without a target, the call always asks for a transfer, which only an operator may do.
         None => new_leader.is_some() && caller.is_operator,
     };
     actor.require(is_expected, new_leader);
     Some(())
 }
 
+/// Makes a random call to one node. A call has to succeed only if what it `needs`, here that node, is healthy.
 async fn call_node(caller: &Caller, node: NodeId, address: &PeerName) -> CallResult {
     let Caller { actor, client, .. } = caller;
     let needs = Needs::Node(node);
+    // Each call is equally likely, except that `read_entries` has twice the weight.
     match actor.below(7) {
         0 => {
             // A node with a higher ID may have replaced the member.
@@ -82,7 +87,7 @@ async fn call_node(caller: &Caller, node: NodeId, address: &PeerName) -> CallRes
             else {
                 return None;
             };
-            // The model must have a state at the applied index.
+            // The model must have a state at the applied index, and the snapshot index must not be beyond that index.
             actor
                 .claim(When::At(status.applied), status, |status, _| Some(status.snapshot <= status.applied));
         }
@@ -94,7 +99,7 @@ async fn call_node(caller: &Caller, node: NodeId, address: &PeerName) -> CallRes
             actor.require(flight_result.is_err(), flight_result);
         }
         _ => {
-            // This client has no node in its process.
+            // A local query must fail, because this client has no node in its process.
             let any_index = LogIndex::default();
             let any_query = Bytes::new();
             let local_result = Client::query_local(client, any_index, any_query).await;
@@ -125,8 +130,11 @@ async fn read_entries(caller: &Caller, needs: Needs, address: &PeerName) -> Call
 /// Draws an index near the end of the log, or anywhere in it.
 fn random_log_index(actor: &Actor) -> LogIndex {
     let next_index = actor.progress().last_index.next().value();
-    let distance_bound = actor.pick([50, next_index + 1]).expect("there are two");
-    LogIndex::new(next_index.saturating_sub(actor.below(distance_bound)))
+    let near_end = 50;
+    let whole_log = next_index + 1;
+    let distance_bound = actor.pick([near_end, whole_log]).expect("there are two");
+    let distance_from_end = actor.below(distance_bound);
+    LogIndex::new(next_index.saturating_sub(distance_from_end))
 }
 
 async fn take_snapshot(caller: &Caller, needs: Needs, address: &PeerName) -> CallResult {

@@ -26,8 +26,8 @@ pub struct PositionFile {
     topic: String,
     /// The next offset to read, by partition number. Earlier releases know only this field, and users may edit it.
     partitions: SortedMap<u32, u64>,
-    /// The full position, which can also detect a diverged log, by partition number. An entry is ignored if its offset
-    /// differs from that in `partitions`.
+    /// The *full position* by partition number: the offset with the leader epochs that detect a diverged log. It is ignored
+    /// if its offset differs from that in `partitions`.
     #[serde(default)]
     logs: SortedMap<u32, RecordPosition>,
     /// `None` without `--position`, so that the positions are kept only in memory.
@@ -40,6 +40,8 @@ pub struct PositionFile {
 
 impl PositionFile {
     /// Reads the file, and creates it if it is missing. Fails if it is not writable, or belongs to another topic.
+    ///
+    /// Without a `path`, the positions are kept only in memory.
     pub fn read(path: Option<&Path>, topic: &str) -> Result<PositionFile, Failure> {
         let empty_file = PositionFile { topic: topic.to_owned(), ..PositionFile::default() };
         let Some(path) = path else { return Ok(empty_file) };
@@ -70,7 +72,8 @@ impl PositionFile {
 
     /// Looks up a position by partition number alone, so the result may belong to a deleted topic of the same name.
     pub fn position(&self, partition: PartitionId) -> Option<RecordPosition> {
-        let offset = Offset::new(*self.partitions.get(&partition.number)?);
+        let stored_offset = self.partitions.get(&partition.number)?;
+        let offset = Offset::new(*stored_offset);
         if let Some(full_position) = self.logs.get(&partition.number)
             && full_position.partition().number == partition.number
             && full_position.offset() == offset
@@ -144,7 +147,7 @@ fn replace_atomically(path: &Path, content: &[u8]) -> io::Result<()> {
     replace_result
 }
 
-/// Overwrites a file, and pads it with spaces to its old length. After a truncation, a crash could leave it empty.
+/// Overwrites a file, and pads it with spaces to its old length. If it were truncated instead, a crash could leave it empty.
 fn overwrite_in_place(path: &Path, mut content: Vec<u8>) -> io::Result<()> {
     let mut file = File::options().write(true).open(path)?;
     let old_len = to_usize(file.metadata()?.len());
