@@ -1,4 +1,7 @@
 //! Backup, restore and verification of a stopped node by its own binary, which alone can open its database.
+//!
+//! [`SystemFolder::look`] opens a data directory read-only, and [`SystemFolder::claim`] opens it for writing. A *state on disk* is
+//! a state machine that keeps its state in a database. The *founding record* allows the first node to bootstrap a cluster.
 
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -119,7 +122,9 @@ impl NodeFile {
         };
         // The backup is read twice, so that it is verified completely before anything is restored.
         open_backup()?.verify()?;
-        self.restore_backup(open_backup()?.for_machine(&mut state_machine)?)
+        // This checks that the state machine can load the backup, and selects its database as the target.
+        let backup = open_backup()?.for_machine(&mut state_machine)?;
+        self.restore_backup(backup)
     }
 
     /// Restores an open backup, like [`restore`](Self::restore). Call [`begin_restore`](Self::begin_restore) before you open it.
@@ -144,7 +149,8 @@ impl NodeFile {
         check_vacant(&data_folder)?;
         let credentials = self.credentials()?;
         check_restore_has_no_conflict(&backup, &credentials, self.own_address()?)?;
-        // A restore is a forced recovery with this node as the only survivor, which gives the cluster a new lineage.
+        // A restore is a forced recovery with this node as the only survivor. The cluster gets a new lineage, which distinguishes it
+        // from the original cluster.
         let lineage = backup.survivor().map_err(BackupError::from)?.lineage(owner.node);
         let contents =
             backup.restore_to(&data_folder, |folder| SegmentStorage::open(folder, &owner, salt))?;
@@ -187,6 +193,7 @@ impl NodeFile {
     ///
     /// [`OfflineError`] if it is of another node, or if the certificate cannot be read.
     pub fn check_backup(&self, backup: &Backup<impl Read>) -> Result<(), OfflineError> {
+        // Only the error matters: the restore is possible with or without a setup.
         self.folder_needing_setup(backup)?;
         Ok(())
     }
@@ -210,6 +217,7 @@ impl NodeFile {
     /// Fails if the backup is of another node, and `init` has not created the directory.
     fn folder_needing_setup(&self, backup: &Backup<impl Read>) -> Result<Option<NodeFolder>, OfflineError> {
         let has_sibling = |name| self.path.with_file_name(name).exists();
+        // This fails without a certificate, which is an error only if the directory is not set up anew.
         let expected_owner = self.owner();
         let is_backup_of_this_node =
             expected_owner.as_ref().is_ok_and(|owner| backup.check_owner(owner).is_ok());
@@ -244,7 +252,7 @@ impl NodeFile {
         Ok(Owner { cluster: credentials.identity().cluster.clone(), node: self.settings.node_id })
     }
 
-    /// Opens the store without changing it, and points a state on disk to the data directory.
+    /// Opens the store without changing it. Makes the data directory the default location of the database of a state on disk.
     fn open_read_only(
         &self,
         state_machine: &impl StateMachine,
@@ -262,9 +270,9 @@ impl NodeFile {
             state_on_disk.set_default_directory(&self.runnable.data_dir);
         }
         // A read-only store writes no segment, so it needs no salt.
-        let salt = 0;
+        let unused_salt = 0;
         let ignore_progress = |_| {};
-        Ok((SegmentStorage::resume(folder, &owner, salt, ignore_progress)?, owner))
+        Ok((SegmentStorage::resume(folder, &owner, unused_salt, ignore_progress)?, owner))
     }
 }
 
@@ -344,7 +352,8 @@ impl NodeFile {
             return check_no_conflicting_node(addresses, is_independent, &credentials, self.own_address()?);
         }
         let search_result = find_conflict(&credentials, addresses, |address, status| match status {
-            Some(status) => reaches_quorum(status).then_some(OfflineError::HasQuorum(address)),
+            Some(status) if reaches_quorum(status) => Some(OfflineError::HasQuorum(address)),
+            Some(_) => None,
             // The member has rejected the request for its status.
             None => Some(OfflineError::RefusedByMember(address)),
         });
@@ -380,7 +389,7 @@ fn check_no_conflicting_node(
     credentials: &Credentials,
     own_address: &PeerName,
 ) -> Result<(), OfflineError> {
-    // An independent cluster may run beside the original one, so the members are not asked. The exception is one that takes
+    // An independent cluster may run beside the original one, so the members are not asked. They are asked if it takes
     // the address of a member, where it would receive the requests of the original cluster's clients.
     if is_independent && !member_addresses.contains(own_address) {
         member_addresses.clear();
@@ -391,7 +400,8 @@ fn check_no_conflicting_node(
     let search_result = find_conflict(credentials, probed_addresses, |address, status| {
         // A node that was started again with an empty disk belongs to no cluster.
         let has_no_cluster = status.is_some_and(|status| status.formation.cluster().is_none());
-        if address != *own_address && has_no_cluster {
+        let is_harmless = has_no_cluster && address != *own_address;
+        if is_harmless {
             None
         } else if !member_addresses.contains(&address) {
             Some(OfflineError::AddressTaken(address))

@@ -3,7 +3,7 @@
 //! The planner knows nothing about topics or sessions. This module converts each node record into a [`PlanNode`], and
 //! each partition into a [`Placement`]. The caller decides which nodes to evacuate.
 //!
-//! | State of the node | [`PlanNodeState`] | Role in the plan |
+//! | State of the node | [`PlanNodeState`] (the field `standing`) | Role in the plan |
 //! |---|---|---|
 //! | active | `Takes` | gets its share of the replicas |
 //! | fenced or shutting down | `Keeps` | keeps its replicas but gets no new ones, because it is expected to return |
@@ -84,15 +84,15 @@ pub fn placements(metadata: &Metadata) -> Vec<Placement> {
 ///
 /// The plan omits any change that would leave a partition with fewer replicas than the topic's minimum ISR size. It
 /// also omits changes that would reduce the number of replicas to less than the replication factor, or that would put
-/// more replicas into one rack than necessary, unless the partition already has such a rack.
+/// more replicas into one rack than necessary (a *crowded* rack), unless the partition already has such a rack.
 ///
 /// # Errors
 ///
 /// Returns a [`PlanError`] if `nodes` is invalid, or if there are more than 2^32 - 1 replicas.
 pub fn rebalance(metadata: &Metadata, nodes: &[PlanNode]) -> Result<Plan, PlanError> {
-    let mut plan = plan(nodes, &placements(metadata))?;
+    let mut rebalance_plan = plan(nodes, &placements(metadata))?;
     let racks = Racks::of(metadata);
-    plan.changes.retain(|change| {
+    rebalance_plan.changes.retain(|change| {
         let Some(topic) = metadata.topic(change.partition.topic) else { return false };
         let replication_factor = usize::from(topic.spec.replicas);
         let new_replica_count = change.to.len();
@@ -103,7 +103,7 @@ pub fn rebalance(metadata: &Metadata, nodes: &[PlanNode]) -> Result<Plan, PlanEr
             racks.find_crowded_rack(&change.to).is_some() && racks.find_crowded_rack(&change.from).is_none();
         !is_below_min_isr && !shrinks_below_factor && !worsens_rack_spread
     });
-    Ok(plan)
+    Ok(rebalance_plan)
 }
 
 /// Assigns replicas to `new_count` new partitions of a topic, starting at partition number `first_number`.
@@ -123,15 +123,15 @@ pub fn assign(
     (first_number, new_count): (u32, u32),
     replication_factor: u16,
 ) -> Result<Vec<Vec<NodeId>>, AssignError> {
-    let total_count = to_u64(metadata.partitions()).saturating_add(u64::from(new_count));
-    if let Ok(count) = usize::try_from(total_count)
-        && count > PARTITIONS_MAX
-    {
+    let existing_count = to_u64(metadata.partitions());
+    let total_count = existing_count.saturating_add(u64::from(new_count));
+    let exceeds_limit = usize::try_from(total_count).is_ok_and(|count| count > PARTITIONS_MAX);
+    if exceeds_limit {
         return Err(AssignError::TooMany(total_count));
     }
     let mut recipients = recipient_nodes(metadata, replication_factor)?;
     for node in &mut recipients {
-        // The existing replicas are not part of this plan, so they count as external load.
+        // The existing replicas are not part of this plan, so they count as external load (`burden`).
         node.burden = to_u64(metadata.replica_count(node.id));
     }
     let mut leadership_counts = SortedMap::new();
@@ -160,6 +160,7 @@ fn recipient_nodes(metadata: &Metadata, replication_factor: u16) -> Result<Vec<P
     let mut inactive_nodes: Vec<PlanNode> =
         recipients.extract_if(.., |node| node.standing == PlanNodeState::Keeps).collect();
     let missing_count = usize::from(replication_factor).saturating_sub(recipients.len());
+    // Inactive nodes get the missing replicas, but at most a minority of each partition's replicas.
     if missing_count > inactive_nodes.len()
         || missing_count > metadata.inactive_replicas_max(replication_factor)
     {

@@ -35,7 +35,7 @@ const TRANSACTION_PREFIX: u8 = 0xc1;
 const ANSWER_PREFIX: u8 = TRANSACTION_PREFIX;
 /// First bytes of an encoded [`Query`].
 ///
-/// The store reads any other query as a key, so these are arbitrary bytes with which a key is unlikely to begin.
+/// The store reads any other query as a key, so the prefix consists of arbitrary bytes with which a key is unlikely to begin.
 const QUERY_PREFIX: &[u8; 16] = b"\x00\xf1kv query\xbe\x93\x5d\x07\xe2\x88";
 
 /// The value of a key, with the log indexes of its creation and its last modification.
@@ -250,7 +250,7 @@ pub struct Transacted {
 /// The result of a [watch](Query::Watch): changes to the keys in a range.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Changes {
-    /// The changes, in log order. If one command takes the result beyond [`SCANNED_BYTES_MAX`], its remaining changes
+    /// The changes, in log order. If a command makes the result exceed [`SCANNED_BYTES_MAX`], that command's remaining changes
     /// omit their previous values.
     pub changes: Vec<Change<Entry>>,
     /// Index up to which `changes` is complete, inclusive. Resume the watch after it.
@@ -344,7 +344,8 @@ impl Query {
 /// A single-key query for such a key would be misinterpreted, so read it with [`Command::Get`](super::command::Command::Get).
 #[must_use]
 pub fn looks_like_a_query(key: &[u8]) -> bool {
-    key.starts_with(QUERY_PREFIX) || strip_own_query(key).is_some()
+    let is_query_for_wrapped_machine = strip_own_query(key).is_some();
+    key.starts_with(QUERY_PREFIX) || is_query_for_wrapped_machine
 }
 
 /// Encodes the answer to a transaction or a query.
@@ -352,11 +353,11 @@ pub(super) fn encode_answer<T: Serialize>(answer: &Result<T, Refusal>) -> Bytes 
     encode_with_prefix(&[ANSWER_PREFIX], answer)
 }
 
-/// Decodes the result of a [`Transaction`], which is a [`Transacted`], or the result of a [`Query`].
+/// Decodes the answer to a [`Transaction`], whose result is a [`Transacted`], or the answer to a [`Query`].
 ///
 /// # Errors
 ///
-/// The outer error is a [`CodecError`] if the bytes are not such a result, because the cluster runs a different state
+/// The outer error is a [`CodecError`] if the bytes are not such an answer, because the cluster runs a different state
 /// machine or the node runs an older release. The inner error is the store's [`Refusal`] of the request.
 pub fn decode_answer<T: DeserializeOwned>(answer: &[u8]) -> Result<Result<T, Refusal>, CodecError> {
     match answer.strip_prefix(&[ANSWER_PREFIX]) {

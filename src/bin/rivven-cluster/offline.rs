@@ -68,11 +68,12 @@ type ReadOnlyStore = SegmentStorage<ReadOnly<SystemFolder>>;
 
 /// Opens the store in the data directory `path` without changing it. Fails while the node is running.
 pub fn open_store(path: &Path, owner: &Owner) -> Result<ReadOnlyStore, Failure> {
-    let folder = SystemFolder::look(path)?;
-    check_no_unfinished_recovery(&folder)?;
+    let read_only_folder = SystemFolder::look(path)?;
+    check_no_unfinished_recovery(&read_only_folder)?;
     // Only new segments get a salt, and this store writes none.
     let unused_salt = 0;
-    SegmentStorage::resume(folder, owner, unused_salt, |_progress| {}).map_err(with_salvage_advice)
+    let ignore_progress = |_| {};
+    SegmentStorage::resume(read_only_folder, owner, unused_salt, ignore_progress).map_err(with_salvage_advice)
 }
 
 /// Reads the whole store. Any damage is an error.
@@ -99,7 +100,9 @@ pub fn check_no_unfinished_recovery(folder: &impl Folder) -> Result<(), Failure>
             "{location} is damaged, and its quarantine is unfinished: start the node to finish it"
         )));
     }
-    Ok(check_restored(folder)?)
+    // This fails only if a restore has begun and is unfinished.
+    check_restored(folder)?;
+    Ok(())
 }
 
 /// Summarize the data directory of a stopped node.
@@ -121,10 +124,10 @@ pub fn inspect(options: &InspectOptions) -> Result<(), Failure> {
     if options.json {
         print_json(&summary)?;
     } else {
-        // `standing` is the node's progress in bootstrapping or joining its cluster. JSON has its debug form, text a sentence.
+        // `standing` is the node's progress in bootstrapping or joining its cluster. The text output describes it in a sentence.
         summary["standing"] = describe_formation(&durable_state.standing).into();
-        let indent = "";
-        print_fields(&summary, indent);
+        let no_indent = "";
+        print_fields(&summary, no_indent);
     }
     Ok(())
 }
@@ -237,6 +240,7 @@ pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {
     }
     let (path, owner) = options.data_dir.path_and_owner()?;
     let (durable_state, survey) = read_store(&path, &owner)?;
+    // The Raft state must be consistent.
     durable_state.check(owner.node)?;
     if let Some(snapshot) = &durable_state.snapshot {
         // This only checks that the state can be decoded.
@@ -251,8 +255,8 @@ pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {
             "{path} is damaged: flipped bits in records: {corrected_bits}; they are corrected when they are read, but check the disk"
         )));
     }
-    // Dead damage is in bytes that no log refers to any more.
-    if survey.has_dead_damage {
+    let has_damage_in_unused_bytes = survey.has_dead_damage;
+    if has_damage_in_unused_bytes {
         println!(
             "a repair has left damaged bytes behind, so a rollback to a release before 0.1.3 would quarantine this store"
         );
@@ -260,7 +264,10 @@ pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {
     if durable_state.refers_to_database() {
         println!("the state is in a database, which only the node's own binary can verify");
     }
-    let snapshot_bytes = durable_state.snapshot.as_ref().map_or(0, |snapshot| snapshot.state.len());
+    let snapshot_bytes = match &durable_state.snapshot {
+        Some(snapshot) => snapshot.state.len(),
+        None => 0,
+    };
     println!(
         "no damage found: {} after a snapshot of {} bytes; {} of records, {record_bytes} bytes",
         counted(durable_state.entries.len(), "entry"),

@@ -1,6 +1,7 @@
 //! The data of an [export](super::exports), and the requests and results with which a client reads it.
 //!
 //! The state is exported as a sequence of [parts](StatePart). Each encoded part is sent in one or more numbered *fragments*.
+//! The node reads them in *jobs*, which run in the background.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -17,7 +18,7 @@ use crate::raft::{CommittedEntries, Entry, Membership, Position};
 pub(crate) enum ExportRequest {
     /// Begin an export that includes the entry at this index.
     Begin { includes: LogIndex },
-    /// Return the fragment with this number, which is that of the next fragment or, in a retry, of the previous one.
+    /// Return the fragment with this number. It must be the next fragment or, in a retry, the previous one.
     Read(u64),
     /// Release the export.
     End,
@@ -26,7 +27,7 @@ pub(crate) enum ExportRequest {
 /// The status of an export job, which is also the answer to the client. It is followed by bytes, called "the data" below.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum ExportResult {
-    /// The export has begun. In the answer, the data is a [`ExportSource`].
+    /// The export has begun. In the answer, the data is an [`ExportSource`].
     Opened,
     /// The data is the next fragment of an encoded [`StatePart`]. `ends_part` is set in the last fragment of the part.
     Fragment { ends_part: bool },
@@ -92,14 +93,14 @@ pub(in crate::node) struct Export {
     database: Option<Archive>,
     /// The rest of the current encoded part.
     unsent_bytes: Bytes,
-    /// Number of the next fragment. `None` until [`pin`](Export::pin) is called.
+    /// Sequence number of the next fragment, from 0. `None` until [`pin`](Export::pin) is called.
     next_fragment_number: Option<u64>,
     /// The output of the previous read, in case the client retries it.
     previous_output: Option<ExportOutput>,
 }
 
 impl Export {
-    /// Resets the export, and opens a view of the database's rows and of its journal after `snapshot_index`.
+    /// Resets the export, and opens a view (an [`Archive`]) of the database's rows and of its journal after `snapshot_index`.
     pub(in crate::node) fn open(
         &mut self,
         database: Option<&DatabaseHandle>,
@@ -128,7 +129,7 @@ impl Export {
 
     /// Returns the next fragment, or the previous one again. Any other number has the result `Released`.
     ///
-    /// `target_part_bytes` is the target size of a part. A part needs several fragments only if a single item in it is much larger.
+    /// A part needs several fragments only if a single item in it is much larger than `target_part_bytes`.
     pub(in crate::node) fn read(&mut self, fragment_number: u64, target_part_bytes: usize) -> ExportOutput {
         if self.next_fragment_number == Some(fragment_number) {
             let output = self.next_fragment(target_part_bytes).unwrap_or_else(|error| {
@@ -140,7 +141,9 @@ impl Export {
             self.previous_output = Some(output.clone());
             return output;
         }
-        let is_retry = self.next_fragment_number.is_some_and(|next| next > 0 && fragment_number == next - 1);
+        let is_retry = self
+            .next_fragment_number
+            .is_some_and(|next_number| next_number > 0 && fragment_number == next_number - 1);
         if is_retry && let Some(output) = &self.previous_output {
             return output.clone();
         }

@@ -1,7 +1,7 @@
 //! Looks up the addresses of nodes in the member directory, in gossip and in the [links](crate::node::membership::links).
 //!
 //! A node dials the members, its *seeds* (the configured peers) and its *temporary peers* (other nodes that have sent it their
-//! address, such as one that asks to join).
+//! address, such as one that asks to join). A [`Listing`] is the entry of a member in the directory.
 
 use std::collections::BTreeSet;
 
@@ -63,8 +63,8 @@ impl Context {
     /// Returns the address at which nodes reach a member, as the member itself reports it.
     pub(in crate::node) fn gossiped_address(&self, node: NodeId) -> Option<PeerName> {
         let swim = self.swim.as_ref()?;
-        let description = Description::decode(swim.metadata(node))?;
-        Some(description.address)
+        let gossip_metadata = Description::decode(swim.metadata(node))?;
+        Some(gossip_metadata.address)
     }
 
     /// Replaces a node ID by an address if several links lead to nodes with that ID.
@@ -73,9 +73,10 @@ impl Context {
     #[inline]
     pub(super) fn resolve_ambiguous_peer(&self, to: Peer) -> Peer {
         match to {
-            Peer::Node(node) if self.links.is_ambiguous(node) => {
-                self.preferred_address(node).map_or(to, Peer::Address)
-            }
+            Peer::Node(node) if self.links.is_ambiguous(node) => match self.preferred_address(node) {
+                Some(address) => Peer::Address(address),
+                None => to,
+            },
             Peer::Node(_) | Peer::Address(_) => to,
         }
     }
@@ -100,8 +101,9 @@ impl Context {
         if is_after_forced_recovery {
             let needed_addresses = self.needed_addresses();
             peers.retain(|peer| {
-                let is_connected = self.links.node_at(&peer.name).is_some();
-                needed_addresses.contains(&peer.name) || is_connected
+                let address = &peer.name;
+                let is_connected = self.links.node_at(address).is_some();
+                needed_addresses.contains(address) || is_connected
             });
         }
         peers
@@ -110,7 +112,8 @@ impl Context {
     /// Dials nodes that should be connected, and closes links that are not needed.
     pub(in crate::node) fn update_links(&mut self) {
         self.links.set_misdirected(self.misdirected_addresses(), self.now);
-        self.links.set_seeds_needed(!self.is_connected_to_all_members(), self.now);
+        let needs_seeds = !self.is_connected_to_all_members();
+        self.links.set_seeds_needed(needs_seeds, self.now);
         let mut addresses = self.needed_addresses();
         if let Some(recovery) = self.cluster_state.forced_recovery() {
             let former_member_addresses =
@@ -142,6 +145,7 @@ impl Context {
 
     /// Returns whether this node has restored a backup as an independent cluster. Its seeds then belong to the original cluster.
     fn has_restored_independent_cluster(&self) -> bool {
+        // A generation of a cluster begins with its bootstrap, a forced recovery or a restore.
         let is_restored = self
             .cluster_state
             .generation_info()

@@ -47,6 +47,7 @@ impl Client {
                 result => return result,
             }
         }
+        // The result of the last attempt is final.
         self.write_backup_file(path, on_gap).await
     }
 
@@ -76,6 +77,7 @@ impl Client {
 
     async fn write_backup_file(&self, path: &Path, on_gap: OnGap) -> Result<Report, OnlineBackupError> {
         let path = path.to_owned();
+        // Each `??` propagates a panic or cancellation of the blocking task, and then the task's own error.
         let mut file =
             spawn_blocking(move || BackupFile::create(&path)).await.map_err(io::Error::other)??;
         let (chunk_sender, mut chunk_receiver) = mpsc::channel::<Vec<u8>>(QUEUED_CHUNKS_MAX);
@@ -93,7 +95,7 @@ impl Client {
         Ok(report)
     }
 
-    /// Sends the backup as chunks, unless the client is closed first. Dropping `chunk_sender` then ends the writer.
+    /// Sends the backup as chunks, unless the client is closed first. Drops `chunk_sender` on return, which ends the writer.
     async fn copy_cluster(
         &self,
         mut chunk_sender: mpsc::Sender<Vec<u8>>,
@@ -115,6 +117,7 @@ async fn write_all(output: &mut (impl AsyncWrite + Unpin), mut bytes: &[u8]) -> 
     Ok(())
 }
 
+// Calls such as `Client::now(self)` go to the inherent methods, and do not recurse.
 impl ClusterClient for Client {
     fn name(&self) -> ClusterName {
         match &self.shared.transport {
@@ -150,7 +153,8 @@ impl ClusterClient for Client {
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Reply, Failure>> {
-        Box::pin(Client::attempt(self, address, request, tokio::time::Instant::now() + timeout))
+        let deadline = tokio::time::Instant::now() + timeout;
+        Box::pin(Client::attempt(self, address, request, deadline))
     }
 
     fn request<'a>(
@@ -166,6 +170,7 @@ impl ClusterClient for Client {
     }
 }
 
+/// Runs each step of the copy of a partition log as a task.
 impl StepRunner for Client {
     fn step(&self, log_copy: LogCopy, replicas: ReplicaSet) -> BoxFuture<'_, io::Result<StepResult>> {
         let client = self.clone();

@@ -7,7 +7,8 @@
 //!   of a cluster:   OfCluster  Snapshot …  Entries …  Head  Database …  Part …  Copied  End
 //! ```
 //!
-//! The numbers are sizes in bytes, the capitalized names are the variants of [`BackupFrame`], and `…` marks repetition.
+//! The numbers are sizes in bytes, the capitalized names are the variants of [`BackupFrame`], and `…` marks repetition. A
+//! *part* is a frame with [`Change`]s: operations on partition logs, such as appending a batch.
 //!
 //! The checksum of each frame also covers the previous frame, so a missing, repeated or reordered frame is detected.
 //! The last frame marks the end, so truncation is detected too.
@@ -60,13 +61,13 @@ impl Format {
         }
     }
 
-    /// Returns the seed of the first checksum, so that the checksums cover the format number. It is 0 in the first format.
+    /// Returns the seed of the first checksum, so that the checksums cover the format number. The seed is 0 in format 1.
     fn checksum_seed(self) -> u64 {
         (self.number() - BACKUP_FORMAT).into()
     }
 }
 
-/// The header of a backup: the identity and the Raft state of the node from which it was taken.
+/// The content of the `Head` frame: the identity and the Raft state of the node from which it was taken.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Head {
     pub(crate) owner: Owner,
@@ -87,7 +88,7 @@ pub(super) struct DecodedHead {
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum BackupFrame {
     Head(Box<Head>),
-    /// Changes that rebuild the logs of partitions.
+    /// Changes that rebuild the partition logs.
     Part(Vec<Change>),
     /// The end of the backup, with the number of `Part` frames before it.
     End(u64),
@@ -119,6 +120,7 @@ pub(crate) struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
+    /// Writes the magic and the format number.
     pub(crate) fn begin(mut output: W, format: Format) -> io::Result<Writer<W>> {
         output.write_all(&MAGIC)?;
         output.write_all(&format.number().to_le_bytes())?;
@@ -137,7 +139,10 @@ impl<W: Write> Writer<W> {
         self.record_bytes += to_u64(record_bytes);
         self.pending_bytes += record_bytes + CHANGE_OVERHEAD_BYTES;
         self.pending_changes.push(change);
-        if self.pending_bytes >= PART_BYTES { self.flush_part() } else { Ok(()) }
+        if self.pending_bytes >= PART_BYTES {
+            self.flush_part()?;
+        }
+        Ok(())
     }
 
     /// Writes a frame, after the pending changes.
@@ -184,6 +189,7 @@ pub(super) struct Reader<R> {
 }
 
 impl<R: Read> Reader<R> {
+    /// Reads the magic and the format number.
     pub(super) fn begin(mut input: R) -> Result<Reader<R>, BackupError> {
         let mut prefix = [0; MAGIC.len() + size_of::<u32>()];
         input.read_exact(&mut prefix).map_err(|_| BackupError::NoBackup)?;

@@ -22,6 +22,7 @@ const HEARTBEATS_WITHOUT_FETCH_MAX: u64 = 25;
 /// Remembers the connections of each node.
 #[derive(Default)]
 pub struct Links {
+    /// By node ID.
     nodes: SortedMap<u64, NodeState>,
     /// Whether there was a forced recovery. The survivor sends the lost nodes no formation message, so any message then counts
     /// as a hello.
@@ -39,7 +40,7 @@ struct NodeState {
     step_requests: BTreeSet<RequestId>,
     /// Whether the node knows no Raft leader.
     is_leaderless: bool,
-    /// Whether the last step has applied an entry. The node's watchers then get an answer, even an empty one.
+    /// Whether the last step has applied an entry. The node then answers its long polls for metadata changes, even without a change.
     has_just_applied: bool,
     /// Applied index at the end of the last step.
     applied_index: LogIndex,
@@ -63,8 +64,9 @@ impl NodeState {
 
     /// Checks whether there have been links to `node`, and all of them are down.
     fn is_disconnected_from(&self, node: NodeId) -> bool {
-        let links = || self.links.values().filter(|link| link.peer == node);
-        links().next().is_some() && links().all(|link| !link.is_up)
+        let links_to_node = || self.links.values().filter(|link| link.peer == node);
+        let was_ever_connected = links_to_node().next().is_some();
+        was_ever_connected && links_to_node().all(|link| !link.is_up)
     }
 }
 
@@ -84,7 +86,8 @@ impl Links {
                 let link = Link { peer: *peer, is_up: true };
                 let previous = node_state.links.insert(address.clone(), link);
                 let is_new = previous != Some(link);
-                if is_new && peer.value() != node && is_member() {
+                let leads_to_other_node = peer.value() != node;
+                if is_new && leads_to_other_node && is_member() {
                     let write_count = 0;
                     node_state.awaiting_hello.insert(address.clone(), write_count);
                 }
@@ -101,6 +104,7 @@ impl Links {
                 node_state.requests_since_link_change.insert(*id);
                 node_state.step_requests.insert(*id);
             }
+            // A disk write has completed.
             Input::Written(_) => {
                 for write_count in node_state.awaiting_hello.values_mut() {
                     *write_count += 1;
@@ -136,6 +140,7 @@ impl Links {
             }
             // A heartbeat to the controller.
             Output::Send { message: Message::Beat(_), .. } => node_state.heartbeats_since_fetch += 1,
+            // The node closes the link.
             Output::HangUp(address) => {
                 node_state.links.remove(address);
                 node_state.awaiting_hello.remove(address);
@@ -172,6 +177,7 @@ impl Links {
     /// Checks that a follower keeps fetching, even without space for records: it must learn what retention has deleted.
     pub fn check_fetching(&mut self, node: u64, is_following: impl FnOnce() -> bool) -> Verdict {
         let node_state = self.nodes.entry(node).or_default();
+        // Heartbeats count only while the node follows a partition.
         if node_state.heartbeats_since_fetch > 0 && !is_following() {
             node_state.heartbeats_since_fetch = 0;
         }

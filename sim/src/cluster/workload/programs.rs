@@ -1,4 +1,7 @@
 //! Selects the programs of a run, and runs them. A program is a simulated client or operator, which runs as a task.
+//!
+//! Each program has an [`Actor`], its handle to the simulation. The *pure* world runs sans-IO nodes, and the *turmoil* world
+//! runs nodes over QUIC.
 
 use std::sync::Arc;
 
@@ -62,7 +65,8 @@ impl Programs {
         if shape.is_monitored {
             programs.push(Box::pin(monitor::poll_health(new_actor())));
         }
-        if shape.trial.is_some() && has_key_value_store {
+        let calls_must_succeed = shape.trial.is_some();
+        if calls_must_succeed && has_key_value_store {
             programs.push(Box::pin(monitor::keep_lease(new_restricted_actor())));
         }
         if shape.has_long_session {
@@ -70,12 +74,13 @@ impl Programs {
         }
         programs.extend(database_programs(app, shape, new_actor));
         let is_built_in = app.is_built_in();
-        // A run in which explorers make mistakes has at least one explorer.
+        // Explorers draw their calls from the whole API. A run with `blunders` (invalid requests) needs at least one.
         let explorer_count = if shape.blunders { shape.explorers + 1 } else { shape.explorers };
         for _ in 0..explorer_count {
             programs.push(generator::program(new_actor(), Role::Explorer { is_built_in }));
         }
-        if shape.adds_by_hand {
+        let operator_adds_joiner = shape.adds_by_hand;
+        if operator_adds_joiner {
             programs.push(Box::pin(operator::add_joiner(new_actor())));
         }
         if backups::is_enabled(scenario) {
@@ -84,6 +89,7 @@ impl Programs {
             // The shape asks for backups, but a planned fault rules them out.
             new_actor().report(WorkloadEvent::Exempt(Exemption::BackupsAvoidLoss));
         }
+        // The embedder is an application that embeds the client, and is shut down under load.
         if shape.has_embedder && scenario.world == WorldKind::Pure && has_key_value_store {
             programs.push(Box::pin(embedder::redeploy(new_actor())));
         }
@@ -102,6 +108,8 @@ impl Programs {
 }
 
 /// Returns the programs that carry out planned faults, or that accompany them.
+///
+/// A [`Window`] is a fault with its start and end. Maintenance procedures, such as a rolling restart, count as faults.
 fn fault_programs(
     scenario: &Scenario,
     has_key_value_store: bool,
@@ -115,8 +123,9 @@ fn fault_programs(
         programs.push(Box::pin(procedures::run_procedures(new_actor(), procedure_windows)));
     }
     // The nodes that join after a recovery have IDs that an operator has chosen, which rules out join tokens.
+    let has_joiners_after_recovery = shape.successors > 0;
     let can_use_join_tokens =
-        shape.successors == 0 && !shape.has_upgrade() && scenario.world == WorldKind::Pure;
+        !has_joiners_after_recovery && !shape.has_upgrade() && scenario.world == WorldKind::Pure;
     for window in scenario.faults.iter().cloned() {
         if window.fault.kind().is_operator_request() {
             programs.push(Box::pin(operator::request_operation(new_actor(), window)));
@@ -135,14 +144,15 @@ fn fault_programs(
     programs
 }
 
-/// Returns the programs that change the access policy, and those that probe it.
+/// Returns the programs that change the access policy, and those that probe it. A *suspension* is a temporary loss of access.
 fn access_programs(scenario: &Scenario, new_actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
     let mut programs = tenants::all_programs(&new_actor);
     programs.push(Box::pin(suspensions::restrict_programs(new_actor())));
     if scenario.world == WorldKind::Turmoil {
         programs.push(Box::pin(suspensions::report_certificate_lapse(new_actor())));
     }
-    if scenario.shape.suspends_access && scenario.shape.trial.is_some() {
+    let calls_must_succeed = scenario.shape.trial.is_some();
+    if scenario.shape.suspends_access && calls_must_succeed {
         programs.push(Box::pin(evictions::evict(new_actor())));
     }
     programs
@@ -179,7 +189,7 @@ fn topic_programs(shape: &Shape, new_actor: impl Fn() -> Actor) -> Vec<BoxFuture
     programs
 }
 
-/// Returns the clients that fill the disks of the databases, or send bursts to them.
+/// Returns the *hoarders*: clients that fill the disks of the databases, or send bursts of commands to them.
 fn database_programs(
     app: &impl Application,
     shape: &Shape,

@@ -52,7 +52,8 @@ impl Workload {
             let calls_may_fail = shape.trial.is_none();
             let has_short_timeout =
                 index == SHORT_TIMEOUT_PRODUCER && shape.has_hasty_producer && calls_may_fail;
-            let timeout = if shape.has_defaults {
+            let uses_production_defaults = shape.has_defaults;
+            let timeout = if uses_production_defaults {
                 ProducerSettings::default().timeout
             } else if has_short_timeout {
                 actor.random_millis(2, 30)
@@ -105,7 +106,7 @@ pub(super) fn random_partition(actor: &Actor, manager: &PartitionManager) -> Opt
     })
 }
 
-/// Writes a few records at a time: to one partition, by key, or round-robin.
+/// Writes a few records at a time: to one partition, or routed by the producer (by key or round-robin).
 async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeout: Duration) {
     let extra_timeout = if actor.one_in(3) { actor.random_millis(1, 1000) } else { Duration::ZERO };
     let batch_bytes = actor.pick([1, 500, 20_000]).expect("there are three");
@@ -237,10 +238,11 @@ pub(super) async fn send(
             None => producer.send(record).await,
         }
     };
-    let started_at_ns = actor.progress().now_ns;
+    // The checkers use the time of the world, and the producer's timeout uses the clock of its process.
+    let world_started_at_ns = actor.progress().now_ns;
     let started_at = Instant::now();
-    // `call_needing` reports the outer error, which is a violation whenever the topic can commit. The inner error is
-    // reported below, and is a violation only while the leaders are steady.
+    // The result is nested. `call_needing` reports the outer error, which is a violation whenever the topic can commit. The
+    // inner error is reported below, and is a violation only if no leader has changed.
     let call = async {
         match sending.await {
             // Without `Acks::All`, the producer does not retry, so a change of the leader can fail the record early.
@@ -249,14 +251,15 @@ pub(super) async fn send(
             {
                 Ok(Err(error))
             }
-            result => result.map(Ok),
+            Err(error) => Err(error),
+            Ok(written) => Ok(Ok(written)),
         }
     };
     match actor.call_needing(Needs::Commit(topic.clone()), call).await {
         Ok(Err(error)) => {
             let needs = Needs::SteadyLeaders(topic);
             let failure = Some(format!("a record has failed: {error}"));
-            actor.report_call(started_at_ns, needs, failure);
+            actor.report_call(world_started_at_ns, needs, failure);
         }
         Ok(Ok(written)) => match written.offset {
             Some(offset) if acks == Acks::All => {
@@ -268,6 +271,7 @@ pub(super) async fn send(
         },
         // The record may or may not have been written.
         Err(ProduceFailure::Unknown(_) | ProduceFailure::Ended) => {}
+        // Any other error promises that the record was not written.
         Err(_) => actor.report_response(ClientResponse::Unwritten(value)),
     }
     None

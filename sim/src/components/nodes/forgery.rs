@@ -53,6 +53,7 @@ impl ChunkMutation {
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other messages are only repeated")]
 pub(super) fn variants(rng: &mut Stream, from: NodeId, mut message: Message) -> Vec<Message> {
     match &mut message {
+        // A chunk of a snapshot, or its acknowledgment.
         Message::Transfer(transfer) => {
             let mutation = ChunkMutation::random(rng);
             let copy_count = if mutation == ChunkMutation::Scattered { BURST_COPY_COUNT } else { 1 };
@@ -67,6 +68,7 @@ pub(super) fn variants(rng: &mut Stream, from: NodeId, mut message: Message) -> 
             *isr_changes = vec![isr_changes[0].clone(); BURST_COPY_COUNT];
         }
         Message::Alterations(isr_changes) => isr_changes[0].leader = node_id(NON_MEMBER),
+        // A batch of proposals that a follower forwards to the leader.
         Message::Forwards { wanted: proposals, .. } => {
             let (call, proposal) = &mut proposals[0];
             // The name of the sender becomes undecodable.
@@ -74,17 +76,20 @@ pub(super) fn variants(rng: &mut Stream, from: NodeId, mut message: Message) -> 
                 *proposal = Proposal::Command("no sender".into());
             }
         }
+        // A single forwarded proposal.
         Message::Forward { call, proposal, .. } if call.boot == BootId::new(1) => {
             // The sender runs its first process, and the copy claims to be from an even earlier one. It may arrive before
             // or after the first genuine call.
-            call.boot = BootId::default();
+            call.boot = BootId::new(0);
             *proposal = Proposal::Command(Bytes::new());
         }
+        // The leader's reply to a forwarded proposal.
         Message::Forwarded { call, reply } => {
             // The reply names a call of its own sender, so the receiver must not match it to a pending call.
             call.node = from;
             **reply = Reply::Expired;
         }
+        // The responses to fetches, one for each partition. Only those to repair requests are changed.
         Message::Records(ReplicaMessage::Fetched(deliveries)) => {
             for delivery in deliveries {
                 let answered_fetch = &mut delivery.fetched.fetch;
@@ -92,7 +97,8 @@ pub(super) fn variants(rng: &mut Stream, from: NodeId, mut message: Message) -> 
                     continue;
                 }
                 // Half of the responses also name the wrong offset.
-                answered_fetch.at = answered_fetch.at.plus(rng.below(2));
+                let offset_error = rng.below(2);
+                answered_fetch.at = answered_fetch.at.plus(offset_error);
                 mutate_repair_batches(rng, &mut delivery.records);
             }
         }

@@ -26,7 +26,7 @@ struct Fixture {
     rendezvous: Rendezvous,
 }
 
-/// Changes the membership, and looks up keys after each change. Returns how many of them changed their owner.
+/// Changes the membership, and looks up keys after each change. Returns how many keys changed their owner.
 pub(super) fn run(rng: &mut Stream, verbose: bool) -> u64 {
     let points_per_weight = *pick(rng, &[1, 2, 4, 8]);
     let mut fixture = Fixture {
@@ -43,7 +43,8 @@ pub(super) fn run(rng: &mut Stream, verbose: bool) -> u64 {
             println!("look up keys on {:?}", Vec::from_iter(fixture.nodes.values()));
         }
         fixture.check_equality(rng, &previous);
-        let keys: Vec<u64> = (0..rng.below(12)).map(|_| random_key(rng)).collect();
+        let key_count = rng.below(12);
+        let keys: Vec<u64> = (0..key_count).map(|_| random_key(rng)).collect();
         let moved_ranges = fixture.ring.diff(&previous.ring);
         for &key in &keys {
             let replica_count = to_usize(rng.below(8));
@@ -51,10 +52,11 @@ pub(super) fn run(rng: &mut Stream, verbose: bool) -> u64 {
             fixture.check_rendezvous(key, replica_count, &previous);
             let old_owner = previous.ring.owner(key);
             let new_owner = fixture.ring.owner(key);
+            let key_position = hash::place(key);
             // The key lies in exactly one of the moved ranges if its owner has changed, and otherwise in none.
             let reported_moves: Vec<_> = moved_ranges
                 .iter()
-                .filter(|range| covers(range, hash::place(key)))
+                .filter(|range| covers(range, key_position))
                 .map(|range| (range.from.as_deref(), range.to.as_deref()))
                 .collect();
             let has_moved = old_owner != new_owner;
@@ -192,7 +194,8 @@ impl Fixture {
     /// A node's bound is its weighted share of the keys, plus `slack_permille` thousandths of that share, rounded up.
     fn check_bounded_loads(&self, keys: &[u64], slack_permille: u64) {
         let result = self.ring.assign_bounded(keys, slack_permille);
-        assert_eq!(result.is_err(), self.nodes.is_empty() && !keys.is_empty(), "{result:?}");
+        let should_fail = self.nodes.is_empty() && !keys.is_empty();
+        assert_eq!(result.is_err(), should_fail, "{result:?}");
         let Ok(owners) = result else { return };
         assert_eq!(owners.len(), keys.len());
         let total_weight: u64 = self.nodes.values().map(|node| u64::from(node.weight)).sum();
@@ -217,7 +220,8 @@ impl Fixture {
 
 /// Returns whether a range of the ring, which may wrap around, contains a position.
 fn covers(range: &Moved, position: u64) -> bool {
-    position.wrapping_sub(range.first) <= range.last.wrapping_sub(range.first)
+    let distance_from_first = |position: u64| position.wrapping_sub(range.first);
+    distance_from_first(position) <= distance_from_first(range.last)
 }
 
 fn random_node(rng: &mut Stream) -> RingNode {
@@ -225,7 +229,7 @@ fn random_node(rng: &mut Stream) -> RingNode {
     RingNode { id: random_id(rng), weight: u32::try_from(rng.below(6)).expect("small"), rack }
 }
 
-/// Draws one of ten IDs. Their lengths lie on both sides of the limit for hashing without an allocation.
+/// Draws one of ten IDs, which differ only in length. Some are short enough to be hashed without an allocation, and some are not.
 fn random_id(rng: &mut Stream) -> String {
     "n".repeat(to_usize(rng.between(50, 60)))
 }

@@ -1,4 +1,7 @@
 //! The other replica, whose fetches and responses need not agree with any log.
+//!
+//! [`Fetch`] is a fetch request, whose field `at` is the fetch offset. [`Fetched`] is its response, and a [`Delivery`] adds the
+//! partition and the batches.
 
 use rivven_cluster::id::{LeaderEpoch, NodeId, Offset};
 use rivven_cluster::partition::log::What;
@@ -21,7 +24,8 @@ impl World {
     /// Draws an offset from `log.start - 1` to `log.end + 1`, inclusive. It may be inside a batch.
     pub(super) fn random_offset_near_log(&mut self) -> Offset {
         let lowest_offset = self.log.start.value().saturating_sub(1);
-        let offset_count = self.log.end.value() - lowest_offset + 2;
+        let distance_to_highest = self.log.end.value() - lowest_offset + 1;
+        let offset_count = distance_to_highest + 1;
         Offset::new(lowest_offset).plus(self.rng.below(offset_count))
     }
 
@@ -33,8 +37,9 @@ impl World {
         let leader_epoch = self.replica().view().partition.leader_epoch;
         let follower_high_watermark = self.random_offset_near_log();
         let follower_log_start = self.log.start;
+        let follower_node_epoch = self.node_epoch(from);
         let fetch = Fetch {
-            session: self.node_epoch(from),
+            session: follower_node_epoch,
             leader_epoch,
             at: fetch_offset,
             last_epoch,
@@ -72,6 +77,7 @@ impl World {
     /// Sends a random response to the node's next fetch, if the node is ready to fetch.
     pub(super) fn respond_to_fetch(&mut self) {
         let Some((_leader, fetch)) = self.replica().fetch() else { return };
+        // The width of each range is the weight of its answer.
         let answer = match self.rng.below(40) {
             // Any fetch may be rejected with an arbitrary log start.
             0 => Answer::OutOfRange { start: self.random_offset_near_log() },
@@ -90,7 +96,8 @@ impl World {
     /// Responds with random batches, and checks that the node appends exactly the valid ones.
     fn respond_with_batches(&mut self, fetch: Fetch) {
         let mut batches = Vec::new();
-        for _ in 0..self.rng.below(6) {
+        let batch_count = self.rng.below(6);
+        for _ in 0..batch_count {
             let first_offset = batches.last().map_or(fetch.at, Batch::end);
             batches.push(self.random_batch(first_offset, fetch.leader_epoch));
         }
@@ -117,6 +124,7 @@ impl World {
             // Deferred work is done first, so that only this response can cause the next fetch.
             self.settle();
         }
+        // The follower's log matches the leader's up to the fetch offset.
         let answer = Answer::Matches { high_watermark, start: leader_log_start };
         self.respond(Fetched { fetch, answer }, batches);
         assert_eq!(self.log.end, expected_log.end, "the follower has not appended exactly the valid batches");
@@ -128,7 +136,8 @@ impl World {
                 .any(|output| matches!(output, Output::Send { message: Message::Fetch(_), .. }));
             assert!(!fetches_again, "a useless response makes the follower fetch without a pause");
         }
-        self.marks.add(if are_all_valid { Mark::Replicated } else { Mark::Forged }, 1);
+        let coverage_mark = if are_all_valid { Mark::Replicated } else { Mark::Forged };
+        self.marks.add(coverage_mark, 1);
     }
 
     /// Draws a batch that begins at `first_offset`. One in ten has a defect, and one in ten an old timestamp.

@@ -1,4 +1,6 @@
 //! Runs the successive processes of one node on the same disk, and checks what each of them recovers.
+//!
+//! A crash can interrupt any change to the disk since the last [`SimFolder::settle`], which completes them without syncing them.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -41,7 +43,7 @@ pub(super) struct NodeSimulation {
     pub(super) marks: components::MarkCounts,
 }
 
-/// What the thread that saves a snapshot hands back.
+/// The result of the thread that saves a snapshot.
 struct SaveOutcome {
     result: Result<(), StorageError>,
     saver: Box<dyn SnapshotSaver>,
@@ -133,7 +135,7 @@ impl NodeSimulation {
                     return Err(format!("process {process_number} fails on a sound disk: {error}"));
                 }
                 // A process halts after a failed sync.
-                folder.inner.cut(CrashMode::Killed, &mut self.rng);
+                self.kill_process(folder);
             }
             // The process has finished, or an injected crash explains its error.
             Ok(()) | Err(ProcessError::Store(_) | ProcessError::Ended) => {}
@@ -144,6 +146,11 @@ impl NodeSimulation {
             Some(message) => Err(message),
             None => Ok(()),
         }
+    }
+
+    /// Crashes the process without a power loss.
+    fn kill_process(&mut self, folder: &TurnFolder) {
+        folder.inner.cut(CrashMode::Killed, &mut self.rng);
     }
 
     /// Opens the store, and carries out operations.
@@ -170,9 +177,10 @@ impl NodeSimulation {
             );
             if !folder.has_process_ended() {
                 // The process halts, and the other threads end with it.
-                folder.inner.cut(CrashMode::Killed, &mut self.rng);
+                self.kill_process(folder);
             }
         } else {
+            // The process shuts down gracefully.
             store.finish()?;
         }
         // These are dropped after the crash, so that their destructors cannot write to the disk.
@@ -183,6 +191,7 @@ impl NodeSimulation {
 
     /// Checks that a store that was just opened holds what the model expects.
     fn check_recovered_state(&mut self, store: &mut impl Storage) -> Result<(), ProcessError> {
+        // A store that resumes does not list all batches, so a second store reads them from the disk.
         let recovered = with_batches_from_full_read(store.recover()?, self.disk.attach(), &owner())?;
         if let Some(unacknowledged_step) = self.unacknowledged_step.take() {
             if recovered == self.model.durable {
@@ -202,14 +211,15 @@ impl NodeSimulation {
 
     /// Performs random writes, snapshot saves and reads, and then waits for the last save.
     fn run_operations(&mut self, process: &mut Process) -> Result<(), ProcessError> {
-        for _ in 0..self.rng.between(20, 120) {
+        let step_count = self.rng.between(20, 120);
+        for _ in 0..step_count {
             self.poll_pending_save(process)?;
             match self.model.next_step() {
                 Step::Save(_) => self.start_save(process),
                 Step::Write(batch) => self.write(process, batch)?,
             }
             if self.rng.chance(1, 3) {
-                // One step of background cleanup, which reclaims disk space.
+                // The store reclaims some disk space, as it does in the background.
                 process.store.tidy()?;
                 self.marks.add_if(Mark::TidiedDuringASave, process.pending_save.is_some());
             }

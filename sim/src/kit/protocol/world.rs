@@ -77,7 +77,7 @@ pub trait Protocol: Clone {
         String::new()
     }
 
-    /// Describes a request as a register operation, so that the engine can check it for linearizability.
+    /// Describes a request as a register operation, so that the simulator can check it for linearizability.
     ///
     /// `reply` is `None` if the client received no reply. Return `None` if the request is not a register operation, or
     /// if the reply says that it was rejected.
@@ -92,7 +92,7 @@ pub trait Protocol: Clone {
         true
     }
 
-    /// Returns the [coverage marks](Action::Mark) that a sweep of 800 seeds or more must reach.
+    /// Returns the [coverage marks](Action::Mark) that a sweep (one run for each seed) of 800 seeds or more must reach.
     fn marks(&self) -> &'static [&'static str] {
         &[]
     }
@@ -173,13 +173,13 @@ impl<P: Protocol> World<P> {
         World { now_ns: 0, nodes, requests: Vec::new() }
     }
 
-    /// Returns a request, or `None` if it was already answered. Only the first answer counts.
+    /// Returns a request, or `None` if it has a reply already. Only the first reply counts.
     pub(super) fn unanswered_request_mut(&mut self, id: RequestId) -> Option<&mut Request<P>> {
         let RequestId(request_number) = id;
         let Some(request) = zero_based(request_number).and_then(|index| self.requests.get_mut(index)) else {
             panic!("a node answers request {request_number}, which no client has sent");
         };
-        request.reply.is_none().then_some(request)
+        if request.reply.is_some() { None } else { Some(request) }
     }
 
     /// Asserts that the receiver of a message exists.
@@ -217,7 +217,7 @@ pub(super) struct Node<P: Protocol> {
     pub(super) last_sync_ends_at_ns: u64,
     /// Converts between the time of the world and that of the node.
     pub(super) clock: LocalClock,
-    /// Faults that keep the node down, as indexes in the fault plan.
+    /// Faults that keep the node down, as indexes in the *fault plan*: the list of all faults of the run.
     pub(super) crash_faults: BTreeSet<usize>,
     /// Index in the fault plan of a power loss that has begun, and waits for a write before it stops the node.
     pub(super) pending_power_loss: Option<usize>,
@@ -232,6 +232,7 @@ impl<P: Protocol> Node<P> {
             process_count: 0,
             disk: Disk::default(),
             last_sync_ends_at_ns: 0,
+            // Each start of a process restarts the clock.
             clock: LocalClock::starting_at(0),
             crash_faults: BTreeSet::new(),
             pending_power_loss: None,

@@ -16,7 +16,7 @@
 //! State machines without a name are not compared.
 //!
 //! A new cluster goes through all versions that its initial voters support before it accepts a command. Initial members also tell each
-//! other the hashes of their initial states, and ignore an initial member with another one.
+//! other the hashes of their initial states, and ignore an initial member with a different hash.
 //!
 //! Releases before 0.1.2 drop an introduction.
 
@@ -125,13 +125,19 @@ pub(in crate::node) fn check_log_versions(
 
 /// Returns whether the cluster has applied no command, so that it need not begin with version 1.
 fn is_new_cluster(cx: &Context) -> bool {
-    cx.stats.applied == 0 && cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at == BIRTH)
+    let has_initial_snapshot = cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at == BIRTH);
+    has_initial_snapshot && !has_applied_commands(cx)
 }
 
 /// Like [`is_new_cluster`], but stays true on an initial member that has built snapshots without applying a command.
 fn awaits_first_command(cx: &Context) -> bool {
     let has_seen_whole_log = cx.bootstrapped_at.is_some() && cx.stats.snapshots_installed == 0;
-    is_new_cluster(cx) || (has_seen_whole_log && cx.stats.applied == 0)
+    is_new_cluster(cx) || (has_seen_whole_log && !has_applied_commands(cx))
+}
+
+/// Returns whether the state machine has applied a command since this process started.
+fn has_applied_commands(cx: &Context) -> bool {
+    cx.stats.applied > 0
 }
 
 /// Whether the binary of a joining node can run the cluster's state machine.
@@ -217,7 +223,8 @@ impl BinaryVersions {
             // A lower boot number is that of a late message, or of a node with a new disk. Only the node can tell.
             if binary.boot > boot && !binary.may_be_outdated {
                 binary.may_be_outdated = true;
-                return self.request_introduction(cx, from);
+                self.request_introduction(cx, from);
+                return;
             }
         }
         let binary = PeerBinary {
@@ -232,12 +239,13 @@ impl BinaryVersions {
         if cx.is_leader() {
             self.next_check_at = cx.now;
         }
-        if cx.raft.is_none() {
+        let has_cluster = cx.raft.is_some();
+        if !has_cluster {
             self.report_mismatch(cx);
         }
     }
 
-    /// Returns whether a message must be dropped, because its sender acts as a member but has another state machine or another
+    /// Returns whether a message must be ignored, because its sender acts as a member but has another state machine or another
     /// initial state, or has not introduced itself yet. A mismatch is reported to the operator.
     pub(in crate::node) fn must_drop_as_mismatched(
         &mut self,
@@ -245,8 +253,10 @@ impl BinaryVersions {
         from: NodeId,
         message: &PeerMessage,
     ) -> bool {
-        let is_bootstrapping_peer =
-            matches!(message, PeerMessage::Formation(message) if message.standing().is_bootstrapping());
+        let is_bootstrapping_peer = matches!(
+            message,
+            PeerMessage::Formation(formation_message) if formation_message.standing().is_bootstrapping()
+        );
         let Some(binary) = self.peer_binaries.get(&from) else {
             return is_bootstrapping_peer && self.must_drop_until_introduced(cx, from);
         };
@@ -269,13 +279,15 @@ impl BinaryVersions {
             binary.next_request_at = cx.now + cx.election_timeout_max();
             self.request_introduction(cx, from);
         }
-        if is_new_mismatch && cx.raft.is_some() {
+        // A node without a cluster has reported the mismatch when the introduction arrived.
+        let has_cluster = cx.raft.is_some();
+        if is_new_mismatch && has_cluster {
             self.report_mismatch(cx);
         }
         true
     }
 
-    /// Returns whether to drop a message from a bootstrapping peer whose initial state is unknown. If so, counts the message and
+    /// Returns whether to ignore a message from a bootstrapping peer whose initial state is unknown. If so, counts the message and
     /// requests the peer's introduction.
     fn must_drop_until_introduced(&mut self, cx: &mut Context, from: NodeId) -> bool {
         if self.bootstrap_state_hash(cx).is_none() || self.ignored_counts.len() >= NODES_MAX {
@@ -311,10 +323,11 @@ impl BinaryVersions {
     /// Describes, for operators, a peer with another state machine or another initial state, if there is one.
     pub(in crate::node) fn mismatch_refusal(&self, cx: &Context) -> Option<Refusal> {
         let is_recent = |at: Instant| cx.now.saturating_since(at) <= PROBLEM_TTL;
+        let has_cluster = cx.raft.is_some();
         // A node without a cluster may be waiting for that peer, so the mismatch is a problem even without a recent message.
         let has_mismatch_to_report = |binary: &PeerBinary| {
             !binary.rules.is_same_machine(&self.own)
-                && (cx.raft.is_none() || binary.last_ignored_at.is_some_and(is_recent))
+                && (!has_cluster || binary.last_ignored_at.is_some_and(is_recent))
         };
         if let Some((peer, binary)) =
             self.peer_binaries.iter().find(|(_, binary)| has_mismatch_to_report(binary))
@@ -361,8 +374,8 @@ impl BinaryVersions {
         self.own.next_version(active_rules, &member_rules, is_new_cluster(cx))
     }
 
-    /// Appends the next version. A new cluster gets all later ones that its members support, too, each with an entry of
-    /// its own, so that the state machine is called for every step.
+    /// Appends the next version. A new cluster gets all later versions that its members support, too, each with an entry of
+    /// its own, so that the state machine is called for each activation.
     fn append_versions(&mut self, cx: &mut Context, first_rules: RulesInForce) {
         let mut activations = vec![first_rules];
         while activations.len() < VERSIONS_PER_STEP_MAX
@@ -422,7 +435,7 @@ impl BinaryVersions {
     }
 
     /// Returns whether this leader may append commands. In a new cluster, it first activates the latest version that it can. A
-    /// binary without version 1 waits for that however long it takes.
+    /// binary without version 1 waits without a time limit until a version that it supports is active.
     pub(in crate::node) fn may_append_commands(&self, cx: &Context) -> bool {
         self.own.versions().contains(&cx.cluster_state.version()) && !self.is_activating_initial_versions(cx)
     }
@@ -434,6 +447,7 @@ impl BinaryVersions {
             return false;
         }
         let last_rules = self.last_appended_rules.as_ref().or(cx.cluster_state.rules());
+        // `last_rules` is `None` if not even the first version has been appended.
         let has_next_version =
             last_rules.is_none() || matches!(self.next_version_after(cx, last_rules), NextVersion::Ready(_));
         let is_within_wait_time = cx.leadership_start.is_some_and(|start| {

@@ -1,7 +1,6 @@
 //! (Ours) Passes the metadata, the replicas and what their clients learn to the checkers.
 //!
-//! A *foreign* node belongs to a second cluster, and is not checked. A node is *drained* when it has returned all outputs
-//! of a step.
+//! A *foreign* node belongs to a second cluster, and is not checked.
 
 use rivven_cluster::id::{LeaderEpoch, PartitionId};
 use rivven_cluster::partition::metadata::Metadata;
@@ -20,7 +19,7 @@ impl Checkers {
         }
         let verdict = self.survivor_metadata.on_drained(node, metadata);
         self.record_verdict(verdict);
-        // Read this first, because `on_drained` marks the change as checked.
+        // Read this first, because the next call marks the change as checked.
         let has_changed = self.metadata.has_unchecked_change(node);
         let verdict = self.metadata.on_drained(node, metadata);
         self.record_verdict(verdict);
@@ -39,11 +38,11 @@ impl Checkers {
         self.records.leader_epoch(node, partition)
     }
 
-    /// Records a response of `node` to a producer or consumer. Most responses are checked once the node is drained.
+    /// Records a response of `node` to a producer or consumer. Most responses are checked at the end of the step.
     pub fn on_node_response(&mut self, node: u64, response: ClientResponse) {
         match response {
             ClientResponse::End { partition, end: end_offset, request_epoch } => {
-                // Earlier releases may report a stale end offset of a partition, so only the current one is checked.
+                // Earlier releases may report a stale end offset of a partition, so only nodes of this release are checked.
                 if self.features.supports_latest_level(node) {
                     self.record_verdict(self.records.check_end(node, partition, end_offset, request_epoch));
                 }
@@ -80,7 +79,7 @@ impl Checkers {
 
     /// Checks a node that was restored from the backup that began at [`Self::on_backup_start`].
     pub fn check_backup(&mut self, restored_node: &Restored) {
-        // The model of the log checks the topics in the backup later. Its records are checked here.
+        // The topics of the backup are compared with the model of the log later. The records are checked here.
         self.claim_backup(restored_node);
         let latest_metadata = newest_metadata(&self.replayed_log, &self.metadata);
         let verdict = self.records.check_backup(restored_node, latest_metadata);

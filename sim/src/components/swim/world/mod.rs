@@ -6,7 +6,8 @@
 //! the messages for it wait in its socket, up to a limit.
 //!
 //! Each member runs on a host, which outlives its processes. The index of the host is the member's *slot*. The *seed
-//! members* are the addresses that a member contacts to join; they have nothing to do with the seed of the run.
+//! members* are the addresses that a member contacts to join; they have nothing to do with the seed of the run. An [`Epoch`]
+//! is SWIM's incarnation number, extended so that it also grows with each restart.
 
 mod check;
 mod operators;
@@ -62,8 +63,7 @@ enum MemberEvent {
     Input(Box<Input>),
     Datagram {
         from: NodeId,
-        /// Source address of the datagram.
-        via: SocketAddr,
+        source_address: SocketAddr,
         bytes: Vec<u8>,
     },
     /// A request arrives on a stream.
@@ -148,7 +148,7 @@ pub struct World {
     hosts: Vec<Host>,
     /// Element `i` is the slot that now has the address `address_of(i)`. That is `i`, unless members swapped addresses.
     address_owners: Vec<usize>,
-    /// Slots of the cloned hosts.
+    /// Slots of the hosts that are clones of another host, and so have its member ID.
     clone_slots: Vec<usize>,
     /// Future events, each with the slot of its member.
     queue: Queue<(usize, MemberEvent)>,
@@ -321,9 +321,11 @@ impl World {
             (0..SEED_MEMBER_COUNT.min(self.setting.member_count)).map(peer_name_of).collect()
         };
         let elapsed_seconds = u32::try_from(self.now.as_nanos() / 1_000_000_000).expect("a short run");
-        let unique_process_number = (to_u64(slot) << 16) | u64::from(host.boot_number);
+        const BOOT_NUMBER_BITS: u32 = 16;
+        let unique_process_number = (to_u64(slot) << BOOT_NUMBER_BITS) | u64::from(host.boot_number);
         let start = Start {
             wall: WallSeconds(WALL_START_SECONDS + elapsed_seconds - host.clock_lag_seconds),
+            // The member has persisted no epoch.
             remembered: None,
             seed: self.seed.child("member", unique_process_number),
         };
@@ -332,7 +334,7 @@ impl World {
         host.paused_until = None;
         // Events that arrived while the member was down were for its earlier process.
         host.waiting_events.clear();
-        self.last_claims.retain(|(observer, _), _| *observer != slot);
+        self.last_claims.retain(|(table_owner, _), _| *table_owner != slot);
         self.finish_step(slot);
     }
 
@@ -372,7 +374,7 @@ impl World {
             .filter(move |report| matches!(report.event, Event::Dead(id) if slots.contains(&slot_of(id))))
     }
 
-    /// Returns a hash of all events so far.
+    /// Returns a hash of the datagrams and the reported events so far.
     #[must_use]
     pub fn trace(&self) -> u64 {
         self.trace
@@ -565,6 +567,7 @@ impl World {
         if !self.hosts[slot].waiting_events.is_empty() {
             self.schedule(self.now + RESUME_INTERVAL, slot, MemberEvent::Resume);
         }
+        // This handles the timers if they did not come first, and any that the events have made due.
         if let Some(swim) = &mut self.hosts[slot].swim {
             swim.handle_timeout(self.now);
         }
@@ -582,8 +585,8 @@ impl World {
         };
         match member_event {
             MemberEvent::Input(input) => swim.handle(now, *input),
-            MemberEvent::Datagram { from, via, bytes } => {
-                swim.handle(now, Input::Datagram { from, via, bytes });
+            MemberEvent::Datagram { from, source_address, bytes } => {
+                swim.handle(now, Input::Datagram { from, via: source_address, bytes });
             }
             MemberEvent::Request { origin, from, question } => {
                 // The member gets an ID of its own for the request, because the IDs of different requesters collide.
@@ -602,6 +605,7 @@ impl World {
             self.handle_output(slot, output);
         }
         let Some(swim) = &self.hosts[slot].swim else { return };
+        // A deadline in the past fires now.
         let deadline_ns = swim.deadline().map(|at| at.max(self.now).as_nanos());
         if deadline_ns != self.timers.due_ns_of(slot) {
             match deadline_ns {
@@ -617,6 +621,7 @@ impl World {
     fn handle_output(&mut self, slot: usize, output: Output) {
         match output {
             Output::Datagram { to, bytes } => self.send_datagram(slot, to, bytes),
+            // A request on a stream. `call` is its ID, and `question` its content.
             Output::Ask { call, to, question } => {
                 let from = self.hosts[slot].id;
                 match self.reachable_slot(slot, to) {
@@ -658,6 +663,7 @@ impl World {
                 self.schedule(at, slot, MemberEvent::Input(input));
             }
             Output::Event(event) => {
+                // The low byte distinguishes a reported event from a datagram.
                 const REPORTED_EVENT_TAG: u64 = 0xee;
                 self.mix_into_trace((to_u64(slot) << 8) ^ REPORTED_EVENT_TAG);
                 if VERBOSE.get() {
@@ -687,6 +693,7 @@ impl World {
 
     fn send_datagram(&mut self, slot: usize, to: Target, mut bytes: Vec<u8>) {
         self.datagram_count += 1;
+        // The shift keeps the slot apart from the length.
         self.mix_into_trace(self.now.as_nanos() ^ (to_u64(slot) << 40) ^ to_u64(bytes.len()));
         let recipient = self.reachable_slot(slot, to);
         let is_lost = self.setting.loss_ppm > 0 && self.network_rng.chance(self.setting.loss_ppm, 1_000_000);
@@ -718,8 +725,8 @@ impl World {
                 self.has_corrupted_datagram = true;
             }
         }
-        let via = self.hosts[slot].address;
-        self.schedule(self.now + latency, recipient, MemberEvent::Datagram { from, via, bytes });
+        let source_address = self.hosts[slot].address;
+        self.schedule(self.now + latency, recipient, MemberEvent::Datagram { from, source_address, bytes });
     }
 
     /// Draws the latency of one datagram.
