@@ -99,8 +99,8 @@ impl Rules {
 
     /// Returns whether two binaries run the same state machine, in any version. An empty name matches every name.
     pub(crate) fn is_same_machine(&self, other: &Rules) -> bool {
-        let is_unnamed = self.name.is_empty() || other.name.is_empty();
-        is_unnamed || self.has_or_had_name(&other.name) || other.has_or_had_name(&self.name)
+        let is_either_unnamed = self.name.is_empty() || other.name.is_empty();
+        is_either_unnamed || self.has_or_had_name(&other.name) || other.has_or_had_name(&self.name)
     }
 
     /// Checks that this binary can replay a command that was logged while `active` was the active version.

@@ -143,7 +143,7 @@ impl Raft {
         let raft = &self.raw.raft;
         let to_node_id = |id: &u64| NodeId::new(*id).expect("members count from 1");
         let is_leader = raft.state == StateRole::Leader;
-        let counters = Counters {
+        let scalars = Counters {
             election_elapsed: raft.election_elapsed,
             heartbeat_elapsed: if is_leader { raft.heartbeat_elapsed() } else { 0 },
             uncommitted_size: if is_leader { raft.uncommitted_size() } else { 0 },
@@ -168,7 +168,7 @@ impl Raft {
             soft_state: self.soft_state,
             vote: NodeId::new(raft.vote),
             indexes: self.indexes(),
-            counters,
+            counters: scalars,
             progress: progress.collect(),
             votes: tracker.votes().iter().map(|(id, granted)| (to_node_id(id), *granted)).collect(),
             pending_reads: pending_reads.collect(),

@@ -189,11 +189,11 @@ impl Swim {
         let Some(probe) = &mut self.probing.current else { return };
         probe.indirect_probe_at = None;
         let Probe { id, to, sequence, deadline, .. } = *probe;
-        let remaining = deadline.saturating_since(self.now);
+        let remaining_time = deadline.saturating_since(self.now);
         let one_way_delay =
             self.probing.round_trip.map_or(Duration::ZERO, |rtt| Duration::from_nanos(rtt.smoothed / 2));
         // A nack is due after 80% of the remaining time, so that it arrives before the deadline.
-        let nack_after = (remaining * 4 / 5).saturating_sub(one_way_delay);
+        let nack_after = (remaining_time * 4 / 5).saturating_sub(one_way_delay);
         let nack_after_ms = u16::try_from(nack_after.as_millis()).unwrap_or(u16::MAX);
         let body = Body::PingReq { target: id, nack_after_ms };
         let helper_indexes = self.random_alive_peers(self.config.timing.helpers, id);
@@ -315,10 +315,10 @@ impl Swim {
         self.set_awareness(self.probing.awareness.saturating_sub(1));
     }
 
-    fn set_awareness(&mut self, awareness: u32) {
-        if awareness != self.probing.awareness {
-            self.probing.awareness = awareness;
-            self.emit(Event::HealthChanged(awareness));
+    fn set_awareness(&mut self, health_score: u32) {
+        if health_score != self.probing.awareness {
+            self.probing.awareness = health_score;
+            self.emit(Event::HealthChanged(health_score));
         }
     }
 }

@@ -101,21 +101,21 @@ impl LastChanges {
         }
     }
 
-    /// Returns whether it is certain that the history has dropped no change to `range` that is later than `index`.
-    pub(super) fn is_unchanged_after(&self, range: &Range, index: LogIndex) -> bool {
-        if index < self.unknown_until {
+    /// Returns whether it is certain that the history has dropped no change to `range` that is later than `after_index`.
+    pub(super) fn is_unchanged_after(&self, range: &Range, after_index: LogIndex) -> bool {
+        if after_index < self.unknown_until {
             return false;
         }
         // A group overlaps the range if its prefix is a prefix of the range's start, or is itself in the range.
         let start = range.start();
         let prefix_lengths = 0..=start.len().min(PREFIX_BYTES_MAX);
-        let indexes_at_start = prefix_lengths.filter_map(|length| self.groups.get(&start[..length]));
+        let indexes_covering_start = prefix_lengths.filter_map(|length| self.groups.get(&start[..length]));
         let indexes_in_range = self
             .groups
             .iter_from(start.clone())
             .take_while(|(prefix, _)| range.contains(prefix))
             .map(|(_, change_index)| change_index);
-        indexes_at_start.chain(indexes_in_range).all(|change_index| *change_index <= index)
+        indexes_covering_start.chain(indexes_in_range).all(|change_index| *change_index <= after_index)
     }
 }
 
@@ -124,8 +124,8 @@ fn groups_max() -> usize {
     Knob::ChangeGroups.or(GROUPS_MAX)
 }
 
-fn is_expired(index: LogIndex, current_index: LogIndex) -> bool {
-    let age_in_entries = current_index.value().saturating_sub(index.value());
+fn is_expired(past_index: LogIndex, current_index: LogIndex) -> bool {
+    let age_in_entries = current_index.value().saturating_sub(past_index.value());
     age_in_entries > RETAINED_ENTRIES
 }
 

@@ -46,7 +46,7 @@ impl GroupPositions {
         // A `Grant` also serves to select groups. First try all groups in the client's namespace. If that is denied, list the
         // groups of each grant that the client has.
         let namespace_grant = Grant::new(Access::Read, Resource::Group, prefix.clone());
-        let denial = match GroupPositions::list_within(client, &namespace_grant).await {
+        let permission_error = match GroupPositions::list_within(client, &namespace_grant).await {
             Err(error) if error.denial() == Some(DenialKind::Permission) => error,
             result => return result,
         };
@@ -55,7 +55,7 @@ impl GroupPositions {
             // The client's restrictions were lifted after the denial.
             Ok(None) => vec![namespace_grant],
             // The cluster is too old to report grants.
-            Err(ClientError::NotUpgraded(_)) => return Err(denial),
+            Err(ClientError::NotUpgraded(_)) => return Err(permission_error),
             Err(error) => return Err(error),
         };
         let mut groups = BTreeSet::new();

@@ -126,11 +126,11 @@ struct Poller {
 
 impl UdpPoller for Poller {
     fn poll_writable(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Poller { udp, writable_wait } = &mut *self;
+        let Poller { udp: socket, writable_wait } = &mut *self;
         let wait = match writable_wait {
             Some(wait) => wait,
             None => {
-                let Some(duplicate) = lock(&udp.writable_duplicate).clone() else {
+                let Some(duplicate) = lock(&socket.writable_duplicate).clone() else {
                     // The send buffer is not full.
                     return Poll::Ready(Ok(()));
                 };
@@ -143,7 +143,7 @@ impl UdpPoller for Poller {
         let result = ready!(wait.as_mut().poll(context));
         *writable_wait = None;
         // Other pollers that still wait keep the duplicate alive through their own `Arc`.
-        *lock(&udp.writable_duplicate) = None;
+        *lock(&socket.writable_duplicate) = None;
         Poll::Ready(result)
     }
 }

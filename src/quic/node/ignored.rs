@@ -66,9 +66,9 @@ fn partitioning_warnings(partitioning: &Partitioning, has_gossip: bool) -> Vec<S
         ));
     }
     // The hold is the time for which a fenced node must send heartbeats before it is unfenced.
-    let hold = partitioning.settings.unfence_hold;
+    let unfence_hold = partitioning.settings.unfence_hold;
     let hold_cap = partitioning.settings.unfence_hold_max;
-    if hold > hold_cap && hold > defaults.settings.unfence_hold {
+    if unfence_hold > hold_cap && unfence_hold > defaults.settings.unfence_hold {
         warnings.push(format!("the hold before a node is unfenced is at most {hold_cap:?}"));
     }
     warnings

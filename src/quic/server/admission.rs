@@ -188,9 +188,9 @@ impl Admission {
         // The expired certificate of a client or an operator counts as no failure, so that it cannot lock out the other peers
         // on its host. A node's certificate gets no such exception, because anyone who dials the node receives it and can
         // present it.
-        let is_expired_client =
+        let is_expired_client_or_operator =
             expired_holder.is_some_and(|holder| !matches!(holder.principal.role(), Caller::Node(_)));
-        if is_expired_client {
+        if is_expired_client_or_operator {
             // The server writes the audit event, with the name of the holder.
             self.report_without_audit(from, RejectionCause::Expired, error);
             return;

@@ -132,44 +132,54 @@ impl LoadedSegment {
     /// Reads a whole segment.
     pub(super) fn load(
         folder: &dyn DynFolder,
-        number: u64,
+        segment_number: u64,
         owner_hash: u64,
     ) -> Result<LoadedSegment, SegmentError> {
-        let bytes = read_file(folder, &segment_name(number), FileBytes::read).map_err(SegmentError::Io)?;
-        LoadedSegment::from_bytes(bytes, number, owner_hash)
+        let bytes =
+            read_file(folder, &segment_name(segment_number), FileBytes::read).map_err(SegmentError::Io)?;
+        LoadedSegment::from_bytes(bytes, segment_number, owner_hash)
     }
 
     /// Reads a segment, with zeros for the blocks that the disk cannot read.
     pub(super) fn load_with_bad_blocks_zeroed(
         folder: &dyn DynFolder,
-        number: u64,
+        segment_number: u64,
         owner_hash: u64,
     ) -> Result<LoadedSegment, SegmentError> {
-        LoadedSegment::load_file_with_bad_blocks_zeroed(folder, &segment_name(number), number, owner_hash)
+        LoadedSegment::load_file_with_bad_blocks_zeroed(
+            folder,
+            &segment_name(segment_number),
+            segment_number,
+            owner_hash,
+        )
     }
 
-    /// Like [`LoadedSegment::load_with_bad_blocks_zeroed`], from the file `name`.
+    /// Like [`LoadedSegment::load_with_bad_blocks_zeroed`], from the file `file_name`.
     pub(super) fn load_file_with_bad_blocks_zeroed(
         folder: &dyn DynFolder,
-        name: &str,
-        number: u64,
+        file_name: &str,
+        segment_number: u64,
         owner_hash: u64,
     ) -> Result<LoadedSegment, SegmentError> {
-        let bytes = read_file(folder, name, read_with_bad_blocks_zeroed).map_err(SegmentError::Io)?;
-        LoadedSegment::from_bytes(bytes, number, owner_hash)
+        let bytes = read_file(folder, file_name, read_with_bad_blocks_zeroed).map_err(SegmentError::Io)?;
+        LoadedSegment::from_bytes(bytes, segment_number, owner_hash)
     }
 
-    fn from_bytes(bytes: Vec<u8>, number: u64, owner_hash: u64) -> Result<LoadedSegment, SegmentError> {
+    fn from_bytes(
+        bytes: Vec<u8>,
+        segment_number: u64,
+        owner_hash: u64,
+    ) -> Result<LoadedSegment, SegmentError> {
         let header = match SegmentHeader::decode(&bytes) {
             Ok(header) => header,
-            Err(HeaderError::Torn) => SegmentHeader::rebuild(&bytes, number, owner_hash)
+            Err(HeaderError::Torn) => SegmentHeader::rebuild(&bytes, segment_number, owner_hash)
                 .ok_or(SegmentError::Header(HeaderError::Torn))?,
             Err(error @ HeaderError::Format(_)) => return Err(SegmentError::Header(error)),
         };
         if header.owner_hash != owner_hash {
             return Err(SegmentError::OtherOwner);
         }
-        if header.number != number {
+        if header.number != segment_number {
             return Err(SegmentError::Damaged(format!("its header belongs to segment {}", header.number)));
         }
         let mut segment =
@@ -233,8 +243,8 @@ impl LoadedSegment {
 
     /// Returns the links that the damaged header at `offset` may have had, or `None` if no record is known to begin there.
     fn possible_links(&self, offset: u64, damaged_header: RecordHeader) -> Option<Vec<ChainLink>> {
-        if let Some(PreviousRecord { end, header }) = self.previous_record
-            && end == offset
+        if let Some(PreviousRecord { end: end_offset, header }) = self.previous_record
+            && end_offset == offset
         {
             return Some(vec![ChainLink { serial: header.serial + 1, previous_checksum: header.checksum }]);
         }
@@ -293,11 +303,11 @@ impl LoadedSegment {
     pub(super) fn decode_invalid_record(&self, offset: u64) -> Option<DecodedRecord> {
         let header = self.intact_record_header(offset)?;
         let decoded = self.decode(offset, header).ok()?;
-        let mut damaged_payloads = Vec::new();
+        let mut damaged_payload_offsets = Vec::new();
         for payload in decoded.changes().filter_map(|change| change.payload()) {
             // `is_sound` verifies the payload's own checksum. The empty payload of a placeholder has none.
             if payload.length > 0 && !records::is_sound(&self.bytes[payload.range()]) {
-                damaged_payloads.push(payload.offset);
+                damaged_payload_offsets.push(payload.offset);
             }
         }
         if logs::has_seal(decoded.record.logs()) {
@@ -305,20 +315,24 @@ impl LoadedSegment {
             if !logs::has_valid_seal(head, header.serial) {
                 return None;
             }
-            return Some(DecodedRecord { damaged_payloads, ..decoded });
+            return Some(DecodedRecord { damaged_payloads: damaged_payload_offsets, ..decoded });
         }
         let changes_without_watermarks = decoded
             .changes()
             .filter(|change| !matches!(change, LocatedChange::Changed(_, What::Committed(_))));
         let last_change = changes_without_watermarks.last()?;
         let ends_with_batch_length = last_change.batch().is_some();
-        let Some(&first_damaged_offset) = damaged_payloads.first() else {
+        let Some(&first_damaged_offset) = damaged_payload_offsets.first() else {
             // All payloads are intact, so the damage is in the head.
             return None;
         };
         let is_first_payload_intact = first_damaged_offset > decoded.payloads_offset;
         let is_plausible = is_first_payload_intact || ends_with_batch_length;
-        is_plausible.then_some(DecodedRecord { damaged_payloads, is_confirmed: false, ..decoded })
+        is_plausible.then_some(DecodedRecord {
+            damaged_payloads: damaged_payload_offsets,
+            is_confirmed: false,
+            ..decoded
+        })
     }
 
     /// Decodes the record at `offset` if it is valid, or if only its payloads may be damaged.
@@ -342,12 +356,12 @@ impl LoadedSegment {
                 format!("a record has {payload_bytes} bytes of payload, which is not the expected length");
             return Err(SegmentError::Damaged(reason));
         }
-        let segment = self.segment_header.number;
+        let segment_number = self.segment_header.number;
         let payloads_offset = offset + to_u64(RECORD_HEADER_BYTES + head_bytes);
         Ok(DecodedRecord {
             header,
             record,
-            segment,
+            segment: segment_number,
             payloads_offset,
             payload_bytes,
             damaged_payloads: Vec::new(),
@@ -384,13 +398,17 @@ impl LoadedSegment {
         true
     }
 
-    /// Passes each confirmed record before `end` to `visit`, with the bytes of the segment.
+    /// Passes each confirmed record before `end_offset` to `visit`, with the bytes of the segment.
     ///
-    /// Returns the offset of the first hole, which is a place before `end` that no confirmed record covers.
-    pub(super) fn scan(&mut self, end: u64, mut visit: impl FnMut(DecodedRecord, &[u8])) -> Option<u64> {
+    /// Returns the offset of the first hole, which is a place before `end_offset` that no confirmed record covers.
+    pub(super) fn scan(
+        &mut self,
+        end_offset: u64,
+        mut visit: impl FnMut(DecodedRecord, &[u8]),
+    ) -> Option<u64> {
         let mut offset = SEGMENT_HEADER_BYTES;
         let mut first_hole = None;
-        while offset < end {
+        while offset < end_offset {
             if let Some(decoded) = self.decode_allowing_damaged_payloads(offset)
                 && decoded.is_confirmed
             {
@@ -408,24 +426,24 @@ impl LoadedSegment {
 /// Reads the first record of a segment, if it is valid.
 pub(super) fn read_first_record(
     folder: &dyn DynFolder,
-    number: u64,
+    segment_number: u64,
     owner_hash: u64,
 ) -> Option<DecodedRecord> {
-    let mut segment = LoadedSegment::load_with_bad_blocks_zeroed(folder, number, owner_hash).ok()?;
+    let mut segment = LoadedSegment::load_with_bad_blocks_zeroed(folder, segment_number, owner_hash).ok()?;
     let header = segment.verify_or_correct_record(SEGMENT_HEADER_BYTES)?;
     segment.decode(SEGMENT_HEADER_BYTES, header).ok()
 }
 
-/// Returns whether a valid record with a serial number above `serial` lies at `offset` or later, even at a wrong place.
+/// Returns whether a valid record with a serial number above `last_serial` lies at `start_offset` or later, even at a wrong place.
 ///
 /// If the disk misdirects a write onto the last records, the misplaced record is the only sign that they are lost.
-pub(super) fn has_later_record(segment: &LoadedSegment, offset: u64, serial: u64) -> bool {
+pub(super) fn has_later_record(segment: &LoadedSegment, start_offset: u64, last_serial: u64) -> bool {
     let segment_length = segment.length();
     let offset_finder = OffsetFinder::new(&segment.segment_header);
     let has_later_record_at = |actual_offset: u64| {
         let bytes = &segment.bytes[to_usize(actual_offset)..];
         let Some(header) = RecordHeader::decode(bytes) else { return false };
-        if header.serial <= serial {
+        if header.serial <= last_serial {
             return false;
         }
         // The header's checksum covers the offset for which the record was written, and so reveals that offset.
@@ -437,17 +455,17 @@ pub(super) fn has_later_record(segment: &LoadedSegment, offset: u64, serial: u64
         is_possible_offset && segment.segment_header.is_valid_body(original_offset, header, body)
     };
     // A misdirected write over the first record can begin in the padding of the segment's header, so that is searched too.
-    let search_start = if offset == SEGMENT_HEADER_BYTES { 0 } else { offset };
+    let search_start = if start_offset == SEGMENT_HEADER_BYTES { 0 } else { start_offset };
     (search_start..segment_length).step_by(to_usize(ALIGNMENT)).any(has_later_record_at)
 }
 
 /// Reads a whole file with `read`, which is [`FileBytes::read`] or [`read_with_bad_blocks_zeroed`].
 pub(super) fn read_file(
     folder: &dyn DynFolder,
-    name: &str,
+    file_name: &str,
     read: fn(&dyn DynFile, u64, &mut [u8]) -> io::Result<()>,
 ) -> io::Result<Vec<u8>> {
-    let file = folder.open(name)?;
+    let file = folder.open(file_name)?;
     let mut bytes = vec![0; to_usize(file.length()?)];
     read(&*file, 0, &mut bytes)?;
     Ok(bytes)
@@ -466,13 +484,13 @@ pub(super) fn read_with_bad_blocks_zeroed(
     }
     while !buffer.is_empty() {
         // Each read ends at the next block boundary.
-        let length = (BLOCK_BYTES - to_usize(offset) % BLOCK_BYTES).min(buffer.len());
-        let (block, rest) = buffer.split_at_mut(length);
+        let read_bytes = (BLOCK_BYTES - to_usize(offset) % BLOCK_BYTES).min(buffer.len());
+        let (block, rest) = buffer.split_at_mut(read_bytes);
         match file.read(offset, block) {
             Err(error) if is_bad_block(&error) => block.fill(0),
             result => result?,
         }
-        offset += to_u64(length);
+        offset += to_u64(read_bytes);
         buffer = rest;
     }
     Ok(())

@@ -153,8 +153,8 @@ fn add_idle_period(rng: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>
 impl Plan<'_> {
     /// Returns the number of further nodes that can fail without the loss of the quorum.
     fn spare_node_count(&self) -> usize {
-        let lost_count_max = tolerated_loss_count(self.shape, lost_voter_count_max(self.faults.iter()));
-        lost_count_max.saturating_sub(damaged_nodes(self.faults.iter()).len())
+        let tolerated_count = tolerated_loss_count(self.shape, lost_voter_count_max(self.faults.iter()));
+        tolerated_count.saturating_sub(damaged_nodes(self.faults.iter()).len())
     }
 
     /// Sets the liveness mode. Lengthens the timeouts and shortens the slow writes, so that a node without a fault is
@@ -235,18 +235,18 @@ impl Plan<'_> {
 
     /// Gives a node a gray failure, or [`Ailment`]: it keeps running but is impaired, which the cluster must diagnose.
     fn add_gray_failure(&mut self, node: u64, start_ms: u64) {
-        let single_node_failures: Vec<Ailment> =
-            Ailment::ALL.into_iter().filter(|failure| *failure != Ailment::SlowDisks).collect();
-        let failure = *pick(self.rng, &single_node_failures);
+        let single_node_ailments: Vec<Ailment> =
+            Ailment::ALL.into_iter().filter(|ailment| *ailment != Ailment::SlowDisks).collect();
+        let ailment = *pick(self.rng, &single_node_ailments);
         // Nodes take long to be sure of a diagnosis, so the check is extended to `LONG_CHECK_MS`.
         let check_start_ms = self.shape.faults_until + self.shape.recovery_bound_ms();
         let check_end_ms = check_start_ms + LONG_CHECK_MS;
         self.shape.extend_quorum_phase(check_end_ms - self.shape.quorum_until);
         self.shape.cancel_upgrade();
-        if failure == Ailment::ClosedGossipPort {
+        if ailment == Ailment::ClosedGossipPort {
             self.shape.gossip_period = FAST_GOSSIP_PERIOD_MS;
         }
-        self.add(start_ms, self.shape.quorum_until, Fault::Ailment { node, what: failure });
+        self.add(start_ms, self.shape.quorum_until, Fault::Ailment { node, what: ailment });
         self.maybe_transfer_leadership_to(node, start_ms);
     }
 

@@ -90,14 +90,14 @@ pub(super) fn send_random(fleet: &mut Fleet, host: HostNumber) {
         MessageKind::Removal => vec![fleet.node(host).id(), node_id(FIRST_STRANGER_ID)],
     };
     fleet.print_event(host, format_args!("{kind:?} from {senders:?}"));
-    let halt_before = fleet.node(host).status().halted;
+    let halt_reason_before = fleet.node(host).status().halted;
     for from in senders {
         let Some(message) = random_message(fleet, host, from, kind) else { return };
         fleet.inject(host, from, message);
         assert_eq!(fleet.node(host).standing(), soft_state_before, "{kind:?} from {from} changes no role");
         assert!(fleet.links[&host].len() <= LINKS_MAX, "the links of a node are limited");
     }
-    assert_eq!(fleet.node(host).status().halted, halt_before, "{kind:?} stops no node");
+    assert_eq!(fleet.node(host).status().halted, halt_reason_before, "{kind:?} stops no node");
 }
 
 /// Checks that a member ignores a join request or a refusal from a stranger that has named another cluster as its own.
@@ -125,11 +125,11 @@ fn check_other_cluster_is_ignored(fleet: &mut Fleet, host: HostNumber) {
     let answer = Message::Formation(formation::Message::Answer { standing: sender_state, names: None });
     fleet.inject(host, from, answer);
     let refusal_and_indexes = |fleet: &Fleet| (fleet.node(host).status().refusal, fleet.node(host).indexes());
-    let state_before = refusal_and_indexes(fleet);
+    let observed_before = refusal_and_indexes(fleet);
     fleet.inject(host, from, follow_up);
     assert_eq!(
         refusal_and_indexes(fleet),
-        state_before,
+        observed_before,
         "a node of another cluster changes neither the verdict nor the log"
     );
 }
@@ -167,7 +167,7 @@ fn random_message(fleet: &mut Fleet, host: HostNumber, from: NodeId, kind: Messa
             let lineage = fleet.pick(&lineages);
             let origin = fleet.rng.below(ORIGIN_VARIANT_COUNT);
             let claimed_voters = fleet.pick(&[None, initial_voters]);
-            let is_answer = false;
+            let is_response = false;
             let knows_recipient = true;
             // These are the fields of the library's private hello, in the order of their encoding.
             let hello = (
@@ -176,7 +176,7 @@ fn random_message(fleet: &mut Fleet, host: HostNumber, from: NodeId, kind: Messa
                 claimed_voters,
                 sender_address,
                 recipient_address,
-                is_answer,
+                is_response,
                 knows_recipient,
             );
             extension_message(from, HELLO_TAG, &hello)

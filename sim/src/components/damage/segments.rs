@@ -268,7 +268,7 @@ impl Host<'_> {
     }
 
     /// Does a step of the scrub, and repairs all or some of what it finds. Returns whether it has ended a pass.
-    fn run_scrub_step(&mut self, store: &mut Store, repairs: Repairs) -> Result<bool, StorageError> {
+    fn run_scrub_step(&mut self, store: &mut Store, repair_scope: Repairs) -> Result<bool, StorageError> {
         let UpkeepResult::Scrubbed(report) = store.upkeep(&Upkeep::Scrub)? else {
             panic!("the log declines a scrub")
         };
@@ -279,7 +279,7 @@ impl Host<'_> {
         );
         for (partition, offsets) in report.damaged {
             let mut batches = self.run.history.original_batches(partition, offsets.start, offsets.end);
-            if repairs == Repairs::RandomHalf {
+            if repair_scope == Repairs::RandomHalf {
                 batches.retain(|_| self.run.rng.chance(1, 2));
             }
             let result = store.upkeep(&Upkeep::Repair { partition, batches })?;
@@ -309,10 +309,10 @@ impl Host<'_> {
         if self.faults.worst_severity > Severity::FailsReads {
             return;
         }
-        let original_faults = self.disk.disk_faults();
-        let mut unreadable_faults = original_faults;
-        unreadable_faults.is_unreadable = true;
-        self.disk.set_disk_faults(unreadable_faults);
+        let original_disk_faults = self.disk.disk_faults();
+        let mut unreadable_disk_faults = original_disk_faults;
+        unreadable_disk_faults.is_unreadable = true;
+        self.disk.set_disk_faults(unreadable_disk_faults);
         for _ in 0..8 {
             let Ok(UpkeepResult::Scrubbed(report)) = store.upkeep(&Upkeep::Scrub) else {
                 panic!("a failed read stops the scrub")
@@ -322,7 +322,7 @@ impl Host<'_> {
                 "a failed read counts as damage"
             );
         }
-        self.disk.set_disk_faults(original_faults);
+        self.disk.set_disk_faults(original_disk_faults);
     }
 
     /// Repairs all that a scrub can find. Afterwards, the repaired damage no longer explains an error.
