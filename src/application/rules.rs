@@ -3,6 +3,9 @@
 //! Replicas stay identical only if they all apply a command in the same way. A new binary may apply the same log
 //! differently, even if it only fixes a bug. The log therefore records which version is active at each index. See
 //! `docs/develop/versioning.md`.
+//!
+//! [`Rules`] are the name and the versions that a binary supports, and [`RulesInForce`] are the name and the version that are
+//! active in a cluster. [`OtherRules`] is the error for a mismatch between the two.
 
 use core::ops::RangeInclusive;
 
@@ -107,7 +110,10 @@ impl Rules {
     ///
     /// `active` is `None` if the log had activated no version yet.
     pub(crate) fn check_replay(&self, active: Option<&RulesInForce>) -> Result<(), OtherRules> {
-        let version = active.map_or(FIRST_VERSION, |active| active.version);
+        let version = match active {
+            Some(active) => active.version,
+            None => FIRST_VERSION,
+        };
         if self.versions().contains(&version) {
             return Ok(());
         }
@@ -148,10 +154,13 @@ impl Rules {
         let version = match active {
             // A new cluster can skip the versions that some member no longer supports.
             None if is_new_cluster => {
-                let known_rules = member_rules.iter().flatten();
-                known_rules.map(|rules| rules.oldest).fold(self.oldest, u16::max)
+                let mut oldest_common_version = self.oldest;
+                for reported_rules in member_rules.iter().flatten() {
+                    oldest_common_version = oldest_common_version.max(reported_rules.oldest);
+                }
+                oldest_common_version
             }
-            // The earlier commands were applied with the first version, so that one is recorded first.
+            // The earlier commands were applied with the first version, so the log records that version before any other.
             None => FIRST_VERSION,
             // A new name is activated first, with the same version.
             Some(active) if active.name != self.name => active.version,
@@ -159,7 +168,7 @@ impl Rules {
         };
         let next = RulesInForce::new(self.name.clone(), version);
         let is_supported_by_all =
-            member_rules.iter().all(|rules| rules.is_some_and(|rules| rules.can_activate(&next)));
+            member_rules.iter().all(|reported| reported.is_some_and(|rules| rules.can_activate(&next)));
         if is_supported_by_all { NextVersion::Ready(next) } else { NextVersion::Unsupported(next) }
     }
 }

@@ -126,6 +126,7 @@ pub struct Driver<S, C, T, D, O> {
 
 impl<S, C, T, D, O> Drop for Driver<S, C, T, D, O> {
     fn drop(&mut self) {
+        // This ends the node and notifies the observer, even if the task was cancelled.
         self.event_loop.finish();
     }
 }
@@ -147,9 +148,9 @@ where
         observer: O,
         inbox: mpsc::Receiver<Inbound>,
     ) -> Driver<S, C, T, D, O> {
-        let node = NodeMachine::new(node);
-        let workers = DiskWorkers::new(disk, node.id());
-        let observed_node = Box::new(Observed::new(node, observer));
+        let machine = NodeMachine::new(node);
+        let workers = DiskWorkers::new(disk, machine.id());
+        let observed_node = Box::new(Observed::new(machine, observer));
         Driver { event_loop: EventLoop::new(observed_node, clock, transport, workers, inbox) }
     }
 

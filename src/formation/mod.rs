@@ -24,7 +24,8 @@
 //! ```
 //!
 //! A cluster is identified by its initial voters, so a variable called `cluster` is a [`VoterSet`]. The messages call a node's
-//! state its `standing`, and an address is a [`PeerName`].
+//! state its `standing`, and the voters that its configuration lists its `names`. An address is a [`PeerName`]. A [`Refusal`] is
+//! the reason why a node can neither bootstrap nor join, and `Joining::repairs` means that the node joins to repair its disk.
 //!
 //! A node becomes `Formed` only after all voters have pledged the same set, and a pledge is never withdrawn. A `Formed`
 //! node therefore knows that every voter once persisted a pledge. If a `Fresh` node finds a cluster that counts it
@@ -209,6 +210,13 @@ struct PeerReport {
     voters: Option<VoterSet>,
 }
 
+/// A cluster that has formed already.
+struct ExistingCluster {
+    /// The member that has reported it.
+    member: NodeId,
+    initial_voters: VoterSet,
+}
+
 /// The sans-IO protocol that bootstraps a new cluster or discovers an existing one to join.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Formation {
@@ -237,9 +245,9 @@ pub struct Formation {
     may_pledge: bool,
     /// Time that the node waits for DNS caches to expire, after it had failed to reach itself at its address.
     dns_cache_time: Duration,
-    /// Time that a fresh node waits to be contacted by an existing cluster.
+    /// Time that a fresh node *listens*: waits to be contacted by an existing cluster.
     listening_time: Duration,
-    /// End of the wait for members of an earlier cluster.
+    /// End of the wait for an existing cluster.
     listening_deadline: Instant,
     /// Number of process pauses that may still postpone `listening_deadline`. It is 0 until the detection of pauses is enabled.
     pauses_left: u8,
@@ -284,6 +292,7 @@ impl Formation {
             dns_cache_time: Duration::ZERO,
             listening_time: LISTENING_TIME,
             listening_deadline: now + LISTENING_TIME,
+            // `enable_pause_detection` raises this.
             pauses_left: 0,
             refusal: None,
             now,
@@ -301,7 +310,7 @@ impl Formation {
     /// Reports again why the node cannot form a cluster, if an earlier process was rejected because its disk was
     /// empty.
     fn repeat_earlier_refusal(&mut self) {
-        // An initial voter joins its own cluster only to repair a damaged disk, or because its disk was wiped.
+        // An initial voter that joins its own cluster without a damaged disk to repair (`repairs`) must have been wiped.
         if let FormationState::Joining { cluster: their_voters, repairs: false, .. } = &self.state
             && their_voters.contains(self.id)
         {
@@ -436,14 +445,14 @@ impl Formation {
         }
         match self.next_state() {
             Ok(Some(next_state)) => self.persist(next_state),
-            // The reason for a rejection remains until the cluster sends another one.
+            // A joining node keeps its refusal until the cluster sends another one.
             Ok(None) if matches!(self.state, FormationState::Joining { .. }) => {}
             Ok(None) => self.refusal = None,
             Err(refusal) => {
                 if let Refusal::DiskWiped { theirs: their_voters, .. } = &refusal {
-                    // This must be durable. Otherwise the node would bootstrap a second cluster if it restarted without a
-                    // connection to the first. The leader rejects a joining node that has a member's ID and another
-                    // disk.
+                    // The refusal must be durable, as the state `Joining`. Otherwise the node would bootstrap a second
+                    // cluster if it restarted without a connection to the first. The leader rejects a joining node that has
+                    // a member's ID and another disk.
                     let cluster = their_voters.clone();
                     let token = self.draw_disk_token();
                     self.persist(FormationState::Joining { cluster, token, repairs: false });
@@ -482,15 +491,20 @@ impl Formation {
         let voters_or_refusal = self.configured_voters();
         match &self.state {
             FormationState::Damaged => {
-                let (_, cluster) = self.find_existing_cluster().ok_or(Refusal::Damaged)?;
+                let Some(ExistingCluster { initial_voters: cluster, .. }) = self.find_existing_cluster()
+                else {
+                    return Err(Refusal::Damaged);
+                };
                 Ok(Some(FormationState::Joining { cluster, token: self.draw_disk_token(), repairs: true }))
             }
             FormationState::Fresh => {
-                if let Some((peer, cluster)) = self.find_existing_cluster() {
+                if let Some(ExistingCluster { member, initial_voters: cluster }) =
+                    self.find_existing_cluster()
+                {
                     // The cluster has formed, so each of its initial voters once had a durable pledge. This node has
                     // none.
                     if cluster.contains(self.id) {
-                        return Err(Refusal::DiskWiped { peer, theirs: cluster });
+                        return Err(Refusal::DiskWiped { peer: member, theirs: cluster });
                     }
                     return Ok(Some(FormationState::Joining {
                         cluster,
@@ -558,15 +572,15 @@ impl Formation {
         Ok(VoterSet::new(address_by_node.into_keys().chain([self.id]).collect()))
     }
 
-    /// Returns a peer that belongs to a cluster, and the initial voters of that cluster. The peer is a listed one, or a
-    /// member that knows this node from before.
-    fn find_existing_cluster(&self) -> Option<(NodeId, VoterSet)> {
+    /// Returns a cluster that a listed peer belongs to, or else the cluster of a member that knows this node from before.
+    fn find_existing_cluster(&self) -> Option<ExistingCluster> {
         for (peer, report) in &self.reports {
             if let Some(cluster) = report.state.cluster() {
-                return Some((*peer, cluster.clone()));
+                return Some(ExistingCluster { member: *peer, initial_voters: cluster.clone() });
             }
         }
-        self.claimed_by.clone()
+        let (member, initial_voters) = self.claimed_by.clone()?;
+        Some(ExistingCluster { member, initial_voters })
     }
 
     /// Draws the token that identifies this disk. Setting the lowest bit keeps it from being 0, which is the initial
@@ -645,7 +659,8 @@ impl Formation {
             Message::Answer { standing: state, names: voters } => PeerReport { state, voters },
         };
         // Only listed peers take part in the bootstrap, so their list limits the size of `reports`.
-        if self.identified_peers.values().any(|node| *node == from) {
+        let is_listed_peer = self.identified_peers.values().any(|node| *node == from);
+        if is_listed_peer {
             self.reports.insert(from, report);
         } else if let Some(cluster) = report.state.cluster() {
             self.claimed_by = Some((from, cluster.clone()));
@@ -657,7 +672,7 @@ impl Formation {
         if !self.may_pledge {
             return None;
         }
-        // An invalid list of peers is reported as `None`. `next_state` returns the refusal.
+        // If the list of peers is invalid, the node reports no voters. `next_state` returns the refusal.
         self.configured_voters().unwrap_or(None)
     }
 
@@ -721,7 +736,8 @@ impl Machine for Formation {
         self.set_time(now);
         match input {
             Input::Identified { name: address, node } => {
-                if self.state.cluster().is_some() && node != self.id {
+                let is_member = self.state.cluster().is_some();
+                if is_member && node != self.id {
                     // The node at this address may have lost its disk, or belong to another cluster.
                     self.send_greeting(address.clone());
                 }

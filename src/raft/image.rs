@@ -8,8 +8,8 @@
 //!
 //! # The idea
 //!
-//! An image is taken when all outputs of the machine were polled. Private state is then read through the
-//! getters of raft-rs, and restored through its ordinary calls:
+//! An image is taken when all outputs of the sans-IO *machine*, [`Raft`], were polled. The private state of its `RawNode` (`raw`)
+//! is then read through the getters of raft-rs, and restored through its ordinary calls:
 //!
 //! | private state | read by | restored by |
 //! |---|---|---|
@@ -72,15 +72,18 @@ pub struct Image {
     pending_append_write: Option<ReadyNumber>,
     outstanding: OutstandingReadies,
     reads: ReadRounds,
+    /// This voter's promise not to elect another leader for a while, on which the leader's lease relies.
     promise: Promise,
     pending_snapshot_record: Option<PendingSnapshotRecord>,
     unapplied_changes: VecDeque<(Position, Change)>,
-    /// [`Raft::applicable_index`] if the caller reads committed entries from the log, `None` if it gets them as outputs.
+    /// [`Raft::applicable_index`], the last index that the caller may apply, if the caller reads committed entries from the log.
+    /// `None` if it gets them as outputs.
     applicable: Option<u64>,
     refusals: BTreeMap<Refusal, u64>,
     answered_heartbeat_at: SortedMap<NodeId, Instant>,
     /// The [barriers](super::resend) of a leader: the value of [`Raft::append_barriers`].
     fences: SortedMap<NodeId, LogIndex>,
+    /// State of the broadcast of the commit index.
     announcement: Announcement,
 }
 
@@ -166,6 +169,7 @@ impl Raft {
             id: self.id(),
             log: self.raw.store().clone(),
             soft_state: self.soft_state,
+            // This is `None` for `INVALID_ID`.
             vote: NodeId::new(raft.vote),
             indexes: self.indexes(),
             counters: scalars,
@@ -251,6 +255,7 @@ impl Image {
     fn new_raw_node(&self, timing: &Timing, flow: Flow) -> RawNode<Log> {
         let is_leader = self.soft_state.role == Role::Leader;
         let last_index = match self.log.first_index_of_term(self.soft_state.term) {
+            // At its election, a leader's log ended just before the first entry of its term.
             Some(first_index) if is_leader => first_index - 1,
             Some(_) | None => self.log.last_entry_index(),
         };
@@ -258,7 +263,8 @@ impl Image {
         let log = self.log.copy_prefix(last_index, self.soft_state.term, self.vote, commit);
         let applied = LogIndex::new(self.indexes.applied.value().min(last_index));
         let config = configure(self.id, timing, flow, applied);
-        let mut raw = RawNode::new(&config, log, &logger::bridge()).expect("the same configuration");
+        let slog_logger = logger::bridge();
+        let mut raw = RawNode::new(&config, log, &slog_logger).expect("the same configuration");
         if is_leader {
             // `become_leader` panics on a follower.
             raw.raft.state = StateRole::Candidate;
@@ -285,6 +291,7 @@ impl Image {
         raw.raft.set_max_committed_size_per_ready(COMMITTED_BYTES_PER_READY);
         for last_entry in self.outstanding.last_entries() {
             let unstable = &mut raw.raft.raft_log.unstable;
+            // A `Ready` without entries has no last entry.
             if let Some(Position { index, term }) = last_entry {
                 // raft-rs remembers only the position of the last entry of a `Ready`.
                 let dummy_entry =
@@ -302,7 +309,8 @@ impl Image {
         let Counters { election_elapsed, heartbeat_elapsed, uncommitted_size, .. } = self.counters;
         if self.soft_state.role == Role::Leader {
             // Only ticks advance the heartbeat counter. They must not trigger the quorum check.
-            for _ in 0..heartbeat_elapsed.min(raw.raft.heartbeat_timeout()) {
+            let tick_count = heartbeat_elapsed.min(raw.raft.heartbeat_timeout());
+            for _ in 0..tick_count {
                 raw.raft.election_elapsed = 0;
                 raw.tick();
             }

@@ -13,8 +13,8 @@
 //!
 //! *Timeout.* The wait for an ack follows the recent round-trip times, and is at most the configured timeout.
 //!
-//! *Awareness.* A failed probe can be the fault of the prober as well as of the target. So each member keeps a local
-//! health score, which is called *awareness* here, as in memberlist. It is 0 for a healthy member, and higher is worse.
+//! *Local health.* A failed probe can be the fault of the prober as well as of the target. So each member keeps a local
+//! *health score* in the field `awareness`, named as in memberlist. It is 0 for a healthy member, and higher is worse.
 //! Helpers that send neither an ack nor a nack, suspicions against this member and late timers raise it. Successful
 //! probes lower it. The period and the ack timeout are multiplied by `awareness + 1`. The maximum is 7, as in
 //! memberlist, where the Lifeguard paper has 8. So the period grows to at most eight times its length. If the helpers
@@ -41,7 +41,9 @@ const SKIPPED_TARGETS_MAX: usize = 4;
 /// The member that is chosen for a probe.
 struct ProbeTarget {
     id: NodeId,
+    /// Its incarnation number, extended by its start time.
     epoch: Epoch,
+    /// Destination of the ping.
     to: Target,
 }
 
@@ -65,7 +67,7 @@ impl Probing {
         }
     }
 
-    /// Returns the time at which the current probe asks helpers, unless it already has.
+    /// Returns the time at which the current probe asks helpers. `None` if it already has, or if there is no probe.
     fn indirect_probe_at(&self) -> Option<Instant> {
         self.current.as_ref()?.indirect_probe_at
     }
@@ -87,7 +89,7 @@ impl Probing {
     }
 
     fn has_received_from(&self, id: NodeId, since: Instant) -> bool {
-        // The ring buffer wraps around at `next_sender_slot`.
+        // In the ring buffer, the slots before `next_sender_slot` were written last.
         let (newer, older) = self.recent_senders.split_at(self.next_sender_slot);
         let newest_first = newer.iter().rev().chain(older.iter().rev()).flatten();
         newest_first.take_while(|sender| sender.received_at >= since).any(|sender| sender.id == id)
@@ -96,6 +98,7 @@ impl Probing {
     /// Returns the time to wait for an ack: the retransmission timeout of RFC 6298, scaled by the health score.
     fn ack_timeout(&self, timeout_max: Duration) -> Duration {
         let estimate = match self.round_trip {
+            // SRTT + 4 * RTTVAR
             Some(rtt) => Duration::from_nanos(rtt.smoothed.saturating_add(rtt.variation.saturating_mul(4))),
             None => timeout_max,
         };
@@ -190,13 +193,16 @@ impl Swim {
         probe.indirect_probe_at = None;
         let Probe { id, to, sequence, deadline, .. } = *probe;
         let remaining_time = deadline.saturating_since(self.now);
-        let one_way_delay =
-            self.probing.round_trip.map_or(Duration::ZERO, |rtt| Duration::from_nanos(rtt.smoothed / 2));
+        let one_way_delay = match self.probing.round_trip {
+            Some(rtt) => Duration::from_nanos(rtt.smoothed / 2),
+            None => Duration::ZERO,
+        };
         // A nack is due after 80% of the remaining time, so that it arrives before the deadline.
         let nack_after = (remaining_time * 4 / 5).saturating_sub(one_way_delay);
         let nack_after_ms = u16::try_from(nack_after.as_millis()).unwrap_or(u16::MAX);
         let body = Body::PingReq { target: id, nack_after_ms };
-        let helper_indexes = self.random_alive_peers(self.config.timing.helpers, id);
+        let helper_count_max = self.config.timing.helpers;
+        let helper_indexes = self.random_alive_peers(helper_count_max, id);
         let helpers: Vec<Target> = helper_indexes.into_iter().map(|index| self.target_at(index)).collect();
         if let Some(probe) = &mut self.probing.current {
             probe.helpers = helpers.iter().filter_map(|helper| helper.id).collect();
@@ -204,6 +210,7 @@ impl Swim {
         for helper in helpers {
             self.send(helper, Kind::PingReq, body, sequence, FirstItem::Nothing);
         }
+        // `caution` enables the safeguards against false deaths. A *call* is a request on a stream.
         if self.config.caution.stream_ping {
             self.start_call(to, Purpose::Ping { sequence }, Question::Ping);
         }
@@ -211,7 +218,7 @@ impl Swim {
 
     /// Processes an ack. Returns whether it belongs to this member's current probe.
     ///
-    /// Otherwise it may answer a ping on behalf of another member, or the announcement that this member leaves.
+    /// Any other ack may answer a ping that this member has sent as a helper, or its announcement that it leaves.
     pub(super) fn handle_ack(&mut self, source: NodeId, sequence: u32) -> bool {
         let is_match = |probe: &mut Probe| probe.sequence == sequence && probe.id == source;
         if let Some(probe) = self.probing.current.take_if(is_match) {
@@ -306,7 +313,8 @@ impl Swim {
 
     /// Raises the health score, because this member seems to be slow.
     pub(super) fn raise_awareness(&mut self, penalty: u32) {
-        if self.config.caution.awareness {
+        let is_local_health_enabled = self.config.caution.awareness;
+        if is_local_health_enabled {
             self.set_awareness((self.probing.awareness + penalty).min(AWARENESS_MAX));
         }
     }

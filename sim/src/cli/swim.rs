@@ -19,6 +19,8 @@ use super::component::{Component, SeedArguments};
 const SMALL_CLUSTER_MEMBERS_MAX: usize = 5000;
 /// Maximum number of survivors of a mass failure. Each survivor suspects all other members, which takes much memory.
 const SURVIVORS_MAX: usize = 500;
+/// Maximum number of members with which the merge after a long network partition is measured.
+const LONG_PARTITION_MEMBERS_MAX: usize = 1000;
 /// Shortest real time of the speed measurement. A small cluster simulates ten seconds in a few milliseconds, which is too
 /// short to measure.
 const SPEED_MEASUREMENT_MIN: Duration = Duration::from_secs(2);
@@ -113,7 +115,7 @@ pub fn run(arguments: &Arguments) -> Result<Status, String> {
     Ok(Status::passed_if(unexpected_count == 0))
 }
 
-/// Returns the rows of one measurement.
+/// Returns the rows of one measurement. `crash_count` is the value of `--crashes`.
 fn measure(
     measurement: Measurement,
     member_count: usize,
@@ -143,8 +145,9 @@ fn measure(
         }
         Measurement::Join => theory::join(member_count, seed),
         Measurement::Merge => {
-            // In the longer partition, each half declares the other one dead. It runs only for up to 1000 members.
-            let partition_seconds: &[u64] = if member_count <= 1000 { &[60, 150] } else { &[60] };
+            // In the longer network partition, each half declares the other one dead.
+            let partition_seconds: &[u64] =
+                if member_count <= LONG_PARTITION_MEMBERS_MAX { &[60, 150] } else { &[60] };
             partition_seconds.iter().flat_map(|seconds| theory::merge(member_count, *seconds, seed)).collect()
         }
         Measurement::Churn => {
@@ -154,17 +157,18 @@ fn measure(
     }
 }
 
-/// Measures how fast a quiet cluster of this size is simulated.
+/// Measures how fast an idle cluster of this size is simulated.
 fn measure_speed(member_count: usize, seed: u64) -> Comparison {
     let mut world = World::new(Setting::new(member_count, seed));
     let warm_up = Duration::from_secs(2);
     world.run_for(warm_up);
     let started_at = Instant::now();
     let event_count_before = world.handled_event_count;
+    let step = Duration::from_secs(10);
     let mut simulated_seconds = 0.0;
     while started_at.elapsed() < SPEED_MEASUREMENT_MIN {
-        world.run_for(Duration::from_secs(10));
-        simulated_seconds += 10.0;
+        world.run_for(step);
+        simulated_seconds += step.as_secs_f64();
     }
     let real_seconds = started_at.elapsed().as_secs_f64();
     // A protocol period lasts one second, so `simulated_seconds` is also the number of periods.

@@ -54,8 +54,9 @@ impl LastChanges {
 
     /// Records a change. Indexes must not decrease.
     pub(super) fn record(&mut self, key: &Bytes, change_index: LogIndex) {
-        // The last merge is so long ago that the groups of that time have expired, so return to long prefixes.
-        if self.prefix_bytes < PREFIX_BYTES_MAX && is_expired(self.prefix_change_index, change_index) {
+        // Return to long prefixes once the groups that caused the last merge have expired.
+        let are_prefixes_shortened = self.prefix_bytes < PREFIX_BYTES_MAX;
+        if are_prefixes_shortened && is_expired(self.prefix_change_index, change_index) {
             self.prefix_bytes = PREFIX_BYTES_MAX;
             self.prefix_change_index = change_index;
         }

@@ -64,7 +64,7 @@ impl ClusterConfig {
             client.expect_lineage(lineage);
         }
         if let Some(node_file) = &self.node_file {
-            // On the node's own host, the client then also dials the address on which the node listens.
+            // On the node's own host, this directs the client to the node's bind address instead of its advertised address.
             node_file.direct(&client);
         }
         Ok(client)
@@ -90,15 +90,20 @@ impl ConnectionOptions {
     /// Reads the files that the options name.
     pub fn read_cluster_config(&self) -> Result<ClusterConfig, Failure> {
         // `--operator` names either a client file, or a certificate and key without their extensions.
-        let operator_client_file = self.operator.as_ref().filter(|path| ClientFile::is_at(path));
+        let operator_client_file = match &self.operator {
+            Some(path) if ClientFile::is_at(path) => Some(path),
+            Some(_) | None => None,
+        };
+        // A client file from `--operator` needs no configuration file.
         if ClientFile::is_at(&self.config) || (operator_client_file.is_some() && !self.config.exists()) {
             return self.read_client_file(operator_client_file);
         }
         let node_file = crate::file::read(&self.config)?;
-        let tls = &node_file.runnable.tls;
+        // `runnable` has the node's settings with their defaults filled in.
+        let node_tls_paths = &node_file.runnable.tls;
         let files = match &self.operator {
-            Some(operator_path) => credential_files(operator_path, tls),
-            None => tls.files(),
+            Some(operator_path) => credential_files(operator_path, node_tls_paths),
+            None => node_tls_paths.files(),
         };
         let credentials = match self.operator {
             Some(_) => node_file.settings.credentials(&self.config, &files)?,
@@ -117,14 +122,15 @@ impl ConnectionOptions {
     fn read_client_file(&self, operator_client_file: Option<&PathBuf>) -> Result<ClusterConfig, Failure> {
         let path = operator_client_file.unwrap_or(&self.config);
         let is_config_explicit = self.config != Path::new(crate::file::default_path());
-        if is_config_explicit && *path != self.config {
+        let is_config_ignored = *path != self.config;
+        if is_config_explicit && is_config_ignored {
             static WARNED: Once = Once::new();
             WARNED.call_once(|| {
                 eprintln!("warning: --config is ignored, because --operator names a client's file")
             });
         }
+        // The client file has the CAs, the certificate and the key, but a key pair from `--operator` replaces the last two.
         let mut files = CredentialFiles::single(path);
-        // A key pair from `--operator` replaces the one in the client file.
         if operator_client_file.is_none()
             && let Some(key_stem) = &self.operator
         {
@@ -140,7 +146,7 @@ impl ConnectionOptions {
         self.client_with_default_timeout(DEFAULT_TIMEOUT)
     }
 
-    /// Like [`ConnectionOptions::client`], for a command that has another default for `--timeout`.
+    /// Opens a client for a command whose default for `--timeout` need not be [`DEFAULT_TIMEOUT`].
     pub fn client_with_default_timeout(&self, default_timeout: Duration) -> Result<Client, Failure> {
         let cluster_config = self.read_cluster_config()?;
         let timeout = self.timeout.unwrap_or(default_timeout);
@@ -153,7 +159,9 @@ impl ConnectionOptions {
         watch_quorum(&client, &cluster_config.addresses, timeout);
         let ClusterConfig { credentials, files, node_file, .. } = cluster_config;
         // Some commands run for months, so the client reloads its certificate when the files change.
-        tokio::spawn(client.certificate_reloader().clone().follow(files, credentials, RENEWAL_INTERVAL));
+        let reload_on_change =
+            client.certificate_reloader().clone().follow(files, credentials, RENEWAL_INTERVAL);
+        tokio::spawn(reload_on_change);
         let Some(node_file) = node_file else { return Ok(client) };
         let background_client = client.clone();
         tokio::spawn(async move {

@@ -10,8 +10,8 @@ use crate::application::access::{Access, DenialKind, Grant, Resource};
 use crate::application::kv::{OPERATIONS_MAX, Operation, Range, Scan, Test, Transaction, system};
 use crate::client::{ClientError, GroupKeys, GroupMember, PartitionError, RecordPosition, StartAt};
 
-/// Number of positions that one transaction changes. One operation is reserved for [`GroupKeys::fence`], which deletes the
-/// keys of the running members, so that their commits fail.
+/// Number of positions that one transaction changes. One more operation comes from [`GroupKeys::fence`]: it deletes the keys of
+/// the running members, so that their commits fail.
 const POSITIONS_PER_TRANSACTION: usize = OPERATIONS_MAX - 1;
 
 /// Reads and resets the committed positions of a consumer group, without joining it.
@@ -22,7 +22,7 @@ const POSITIONS_PER_TRANSACTION: usize = OPERATIONS_MAX - 1;
 pub struct GroupPositions {
     pub(super) manager: Arc<PartitionManager>,
     pub(super) topic: String,
-    /// Builds the group's keys in the key-value store, and the operations on them.
+    /// Builds the group's keys and key ranges in the key-value store, and the operations on them.
     pub(super) keys: GroupKeys,
 }
 
@@ -43,8 +43,8 @@ impl GroupPositions {
     /// Fails if the cluster cannot be reached or has no key-value store.
     pub async fn list(client: &Client) -> Result<Vec<(String, String)>, ClientError> {
         let prefix = group_name_prefix(client);
-        // A `Grant` also serves to select groups. First try all groups in the client's namespace. If that is denied, list the
-        // groups of each grant that the client has.
+        // First list all groups in the client's namespace, with a `Grant` that only serves as a pattern for their names. If that
+        // is denied, list the groups of each grant that the client has.
         let namespace_grant = Grant::new(Access::Read, Resource::Group, prefix.clone());
         let permission_error = match GroupPositions::list_within(client, &namespace_grant).await {
             Err(error) if error.denial() == Some(DenialKind::Permission) => error,
@@ -52,7 +52,7 @@ impl GroupPositions {
         };
         let grants = match client.own_grants().await {
             Ok(Some(grants)) => grants,
-            // The client's restrictions were lifted after the denial.
+            // The client is unrestricted by now, although it was denied a moment ago.
             Ok(None) => vec![namespace_grant],
             // The cluster is too old to report grants.
             Err(ClientError::NotUpgraded(_)) => return Err(permission_error),
@@ -71,6 +71,7 @@ impl GroupPositions {
     async fn list_within(client: &Client, grant: &Grant) -> Result<Vec<(String, String)>, ClientError> {
         let prefix = group_name_prefix(client);
         let mut groups = Vec::new();
+        // A group has several kinds of keys. Those of this kind store its positions.
         let key_kind = "position";
         let mut range = Range::prefix(system::granted_groups_prefix(key_kind, grant));
         loop {
@@ -97,7 +98,8 @@ impl GroupPositions {
     ///
     /// Fails like [`GroupPositions::list`].
     pub async fn committed(&self) -> Result<BTreeMap<u32, Option<RecordPosition>>, ClientError> {
-        let entries = self.unprefixed_client().range(self.keys.positions()).await?;
+        let position_keys = self.keys.positions();
+        let entries = self.unprefixed_client().range(position_keys).await?;
         let mut positions = BTreeMap::new();
         for (key, entry) in &entries {
             if let Some((_group, _topic, partition)) = GroupKeys::parse(key) {
@@ -113,7 +115,8 @@ impl GroupPositions {
     ///
     /// Fails like [`GroupPositions::list`].
     pub async fn members(&self) -> Result<Vec<GroupMember>, ClientError> {
-        let entries = self.unprefixed_client().range(self.keys.members()).await?;
+        let member_keys = self.keys.members();
+        let entries = self.unprefixed_client().range(member_keys).await?;
         entries.iter().map(|(_, entry)| self.keys.decode_member(&entry.value)).collect()
     }
 
@@ -125,11 +128,13 @@ impl GroupPositions {
     ///
     /// Fails like [`Client::transact`]. Some of the positions may have been stored, so retry the call.
     pub async fn store(&self, positions: &[RecordPosition]) -> Result<(), ClientError> {
+        // A graceful shutdown of the client waits for all transactions of a compound operation.
         let client = self.unprefixed_client().begin_compound_operation().await?;
         for chunk in positions.chunks(POSITIONS_PER_TRANSACTION) {
             let mut transaction = self.keys.fence();
             for position in chunk {
-                transaction = transaction.then(self.keys.store(position));
+                let put_position = self.keys.store(position);
+                transaction = transaction.then(put_position);
             }
             client.transact(&transaction).await?;
         }
@@ -143,12 +148,12 @@ impl GroupPositions {
     /// Fails like [`Consumer::next`], including when the offset is out of range.
     pub async fn find(&self, partition: u32, start_at: StartAt) -> Result<RecordPosition, ConsumeFailure> {
         let mut consumer = Consumer::new(self.manager.clone(), &self.topic, partition, start_at);
-        // A probe is a minimal read. It can take several until the consumer knows its position.
+        // A probe is a minimal read. The consumer may need several probes to learn its position.
         loop {
             consumer.probe().await?;
             let Some(position) = consumer.position() else { continue };
             if let StartAt::Offset(offset) = start_at {
-                // The probe may have moved the consumer past `offset`, so rewind the position.
+                // The probe may have moved the consumer past `offset`, so rewind to just before the record at `offset`.
                 return Ok(position.before(offset));
             }
             return Ok(position.clone());

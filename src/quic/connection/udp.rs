@@ -22,9 +22,10 @@ use crate::base::primitives::lock;
 pub(super) struct TokioUdpSocket {
     /// The socket, which is registered with the reactor only for reading.
     socket: AsyncFd<UdpSocket>,
+    /// quinn's platform-specific sending and receiving, with segmentation offload.
     state: UdpSocketState,
-    /// A duplicate of the socket's descriptor that is registered for writing. It exists only while the send buffer is full,
-    /// and makes each [`Poller`] wait.
+    /// A duplicate of the socket's descriptor that is registered for writing. It exists only while the send buffer is full.
+    /// Each [`Poller`] waits until it is writable.
     writable_duplicate: Mutex<Option<Arc<AsyncFd<UdpSocket>>>>,
 }
 
@@ -89,14 +90,13 @@ impl AsyncUdpSocket for TokioUdpSocket {
                 continue;
             };
             // Like quinn, this ignores errors, which an ICMP message from any host can cause.
-            if let Ok(datagram_count) = recv_result {
-                let batch_capacity = buffers.len().min(BATCH_SIZE);
-                let is_drained = datagram_count < batch_capacity;
-                if is_drained {
-                    readiness.clear_ready();
-                }
-                return Poll::Ready(Ok(datagram_count));
+            let Ok(datagram_count) = recv_result else { continue };
+            let batch_capacity = buffers.len().min(BATCH_SIZE);
+            let is_socket_empty = datagram_count < batch_capacity;
+            if is_socket_empty {
+                readiness.clear_ready();
             }
+            return Poll::Ready(Ok(datagram_count));
         }
     }
 
@@ -142,7 +142,7 @@ impl UdpPoller for Poller {
         };
         let result = ready!(wait.as_mut().poll(context));
         *writable_wait = None;
-        // Other pollers that still wait keep the duplicate alive through their own `Arc`.
+        // The send buffer has room again. Other pollers that still wait keep the duplicate alive through their own `Arc`.
         *lock(&socket.writable_duplicate) = None;
         Poll::Ready(result)
     }

@@ -23,7 +23,8 @@ pub(crate) fn warnings(config: &Config, has_gossip: bool) -> Vec<String> {
     let mut warnings = Vec::new();
     let timing = &config.timing;
     let durations = [timing.election_timeout.start, timing.election_timeout.end, timing.heartbeat_interval];
-    if durations.iter().any(|duration| !duration.as_nanos().is_multiple_of(TICK.as_nanos())) {
+    let is_whole_ticks = |duration: &Duration| duration.as_nanos().is_multiple_of(TICK.as_nanos());
+    if !durations.iter().all(is_whole_ticks) {
         warnings.push(format!(
             "the election timeouts and the heartbeat interval are rounded up to multiples of {TICK:?}"
         ));
@@ -35,7 +36,7 @@ pub(crate) fn warnings(config: &Config, has_gossip: bool) -> Vec<String> {
                 .to_owned(),
         );
     }
-    // `checked` validates the configuration, and returns it with oversized limits lowered.
+    // Validation changes a configuration only by lowering oversized limits.
     let are_limits_lowered = config.clone().into_validated().is_ok_and(|effective| effective != *config);
     if are_limits_lowered {
         warnings.push("some limits are lowered, so that a command or a batch fits into one message and into the write buffer".to_owned());
@@ -59,13 +60,14 @@ fn partitioning_warnings(partitioning: &Partitioning, has_gossip: bool) -> Vec<S
         );
     }
     let fetch_wait = partitioning.replicas.wait_max;
+    // The replicas apply this cap, so that a waiting follower does not drop out of the ISR.
     let fetch_wait_cap = partitioning.replicas.replica.lag_max / 4;
     if fetch_wait > fetch_wait_cap && fetch_wait > defaults.replicas.wait_max {
         warnings.push(format!(
             "a fetch waits for at most {fetch_wait_cap:?}, which is a quarter of the maximum lag of a replica"
         ));
     }
-    // The hold is the time for which a fenced node must send heartbeats before it is unfenced.
+    // A fenced node must send heartbeats for this long before it is unfenced.
     let unfence_hold = partitioning.settings.unfence_hold;
     let hold_cap = partitioning.settings.unfence_hold_max;
     if unfence_hold > hold_cap && unfence_hold > defaults.settings.unfence_hold {
@@ -113,11 +115,11 @@ impl SettingsComparison {
             };
             warnings.push(format!("`partitioning.virtual_nodes: {virtual_nodes}` applies only to a new cluster; this one keeps {cluster_value}, so that no key moves"));
         }
-        let recorded_weight = node.metadata().node(node_id).map(|record| record.weight);
-        if let Some(configured_weight) = self.weight
-            && let Some(recorded_weight) = recorded_weight
-            && configured_weight != recorded_weight
+        if let Some(record) = node.metadata().node(node_id)
+            && let Some(configured_weight) = self.weight
+            && configured_weight != record.weight
         {
+            let recorded_weight = record.weight;
             warnings.push(format!(
                 "the weight is {configured_weight}, but this node keeps the {recorded_weight} that the cluster has recorded"
             ));
@@ -141,6 +143,7 @@ impl SettingsComparison {
 }
 
 impl<S: StateMachine> Observer<S> for SettingsComparison {
+    /// Runs whenever the driver has drained the node's outputs.
     fn settled(&mut self, now: Instant, node: &Node<S>) {
         if self.has_compared {
             return;

@@ -64,7 +64,7 @@ pub(in crate::quic) struct Admission {
 
 /// The reason why an incoming connection was not established. It is already counted and logged.
 pub(in crate::quic) enum HandshakeFailure {
-    /// The peer's certificate has expired. Contains the holder that the certificate names.
+    /// The peer's certificate has expired. Contains its *holder*: the node, client or operator that it names.
     Expired(Sender),
     /// Any other failure or refusal.
     Other,
@@ -109,7 +109,8 @@ impl Admission {
         let from = canonical(incoming.remote_address());
         // Without a validated address, the packets may come from another sender that forged it.
         let is_address_validated = incoming.remote_address_validated();
-        if lock(&self.failure_limiter).check_rate_limited(from.ip(), Instant::now()) {
+        let has_too_many_failures = lock(&self.failure_limiter).check_rate_limited(from.ip(), Instant::now());
+        if has_too_many_failures {
             self.report_rejection(
                 from,
                 RejectionCause::TooManyFailures,
@@ -208,7 +209,8 @@ impl Admission {
 
     /// Counts a failure against the rate limit of `ip`. The peer must have proved that it owns this address.
     pub(in crate::quic) fn record_failure(&self, ip: IpAddr) {
-        self.record_weighted_failure(ip, 1);
+        let weight = 1;
+        self.record_weighted_failure(ip, weight);
     }
 
     /// Like [`record_failure`](Self::record_failure), for a failure that counts `weight` times.
@@ -228,7 +230,10 @@ impl Admission {
         cause: RejectionCause,
         description: &dyn fmt::Display,
     ) {
-        let Some(suppressed_count) = self.report_without_audit(from, cause, description) else { return };
+        let Some(suppressed_count) = self.report_without_audit(from, cause, description) else {
+            // The log line was suppressed, and so is the audit event.
+            return;
+        };
         if cause.is_certificate_error() {
             let authenticated_sender = None;
             let request_name = "connect";
@@ -244,7 +249,7 @@ impl Admission {
 
     /// Like [`report_rejection`](Self::report_rejection), without the audit log.
     ///
-    /// Returns the result of [`throttle_log_line`](Self::throttle_log_line).
+    /// If it writes a log line, it returns the number of lines that were suppressed before it. Otherwise it returns `None`.
     fn report_without_audit(
         &self,
         from: SocketAddr,
@@ -272,6 +277,7 @@ impl Admission {
         let mut log_throttles = lock(&self.log_throttles);
         let mut key = (ip, cause);
         if log_throttles.len() >= LOG_THROTTLES_MAX && !log_throttles.contains_key(&key) {
+            // Evict the oldest throttle if it has expired. Otherwise this address shares a throttle with others.
             let oldest = log_throttles.iter().min_by_key(|(_, log_throttle)| log_throttle.logged_at);
             if let Some((&oldest_key, oldest_throttle)) = oldest
                 && now.duration_since(oldest_throttle.logged_at) >= LOG_INTERVAL
@@ -295,7 +301,7 @@ impl Admission {
     }
 }
 
-/// Checks whether the peer itself has ended the handshake, for example because it was stopped. This is no failure.
+/// Returns whether the handshake was ended on purpose, for example because the peer was stopped. This is no failure.
 fn is_aborted_by_peer(error: &ConnectionError) -> bool {
     match error {
         ConnectionError::ConnectionClosed(close) => {

@@ -1,7 +1,8 @@
 //! A segment in memory, and the records that are valid in it.
 //!
-//! The body of a record consists of a *head* and the *payloads* of partition batches. The head ends with the *seal*, which is a
-//! checksum of the head alone (see [`logs`]). Records of earlier versions have no seal.
+//! A record has a fixed-size *header* and a body. The body consists of the *head*, which is an encoded [`Record`], and the
+//! *payloads* of partition batches. The head ends with the *seal*, which is a checksum of the head alone (see [`logs`]). Records
+//! of earlier versions have no seal.
 //!
 //! A single flipped bit in a payload is corrected. The CRC of the record locates it, and the payload's own checksum confirms
 //! the result. A damaged header, of the segment or of a record, is rebuilt from the records around it, if a checksum confirms the
@@ -53,6 +54,7 @@ struct PreviousRecord {
 
 /// The fields of a header that tie a record to its predecessor.
 struct ChainLink {
+    /// The record's serial number, which is one more than its predecessor's.
     serial: u64,
     previous_checksum: u32,
 }
@@ -66,6 +68,7 @@ impl ChainLink {
 /// A decoded record.
 pub(super) struct DecodedRecord {
     pub(super) header: RecordHeader,
+    /// The decoded head.
     pub(super) record: Record<'static>,
     /// Number of the segment that contains the record.
     segment: u64,
@@ -85,10 +88,10 @@ impl DecodedRecord {
         logs::locate(self.record.logs(), self.segment, self.payloads_offset)
     }
 
-    /// Returns whether a batch of this record has no usable payload: it is damaged, or the batch is a placeholder.
-    pub(super) fn lacks_payload_of(&self, entry: &Entry<PayloadLocation>) -> bool {
-        let payload: PayloadLocation = entry.records;
-        let is_placeholder = entry.length == 0;
+    /// Returns whether a batch of this record has no usable payload: it is damaged, or the batch is an empty placeholder.
+    pub(super) fn lacks_payload_of(&self, batch: &Entry<PayloadLocation>) -> bool {
+        let payload: PayloadLocation = batch.records;
+        let is_placeholder = batch.length == 0;
         is_placeholder || self.damaged_payloads.binary_search(&payload.offset).is_ok()
     }
 }
@@ -116,8 +119,8 @@ impl SegmentError {
             }
             SegmentError::Io(error) => StorageError::Failed { place, reason: error.to_string() },
             SegmentError::OtherOwner => StorageError::Foreign { place },
-            SegmentError::Header(HeaderError::Format(found)) => {
-                StorageError::Format { place, found, supported: super::record::FORMAT }
+            SegmentError::Header(HeaderError::Format(found_version)) => {
+                StorageError::Format { place, found: found_version, supported: super::record::FORMAT }
             }
             SegmentError::Header(HeaderError::Torn) => {
                 let reason = "its header is invalid".to_owned();
@@ -294,7 +297,7 @@ impl LoadedSegment {
 
     /// Decodes the invalid record at `offset`, if a damaged payload explains why it is invalid.
     ///
-    /// With a seal, the seal must be valid. Without one, no checksum confirms the head, and the record is accepted as unconfirmed
+    /// With a seal, the seal must be valid. Without one, no checksum confirms the head, and the record is accepted, unverified,
     /// only if it is unlikely that one damaged range covers both the head and the first payload:
     ///
     /// - The first payload is intact.
@@ -317,6 +320,7 @@ impl LoadedSegment {
             }
             return Some(DecodedRecord { damaged_payloads: damaged_payload_offsets, ..decoded });
         }
+        // `What::Committed` sets the high watermark.
         let changes_without_watermarks = decoded
             .changes()
             .filter(|change| !matches!(change, LocatedChange::Changed(_, What::Committed(_))));
@@ -398,16 +402,16 @@ impl LoadedSegment {
         true
     }
 
-    /// Passes each confirmed record before `end_offset` to `visit`, with the bytes of the segment.
+    /// Passes each record before `end_offset` whose head is verified to `visit`, with the bytes of the segment.
     ///
-    /// Returns the offset of the first hole, which is a place before `end_offset` that no confirmed record covers.
+    /// Returns the first offset before `end_offset` that no such record covers, if there is one.
     pub(super) fn scan(
         &mut self,
         end_offset: u64,
         mut visit: impl FnMut(DecodedRecord, &[u8]),
     ) -> Option<u64> {
         let mut offset = SEGMENT_HEADER_BYTES;
-        let mut first_hole = None;
+        let mut first_hole_offset = None;
         while offset < end_offset {
             if let Some(decoded) = self.decode_allowing_damaged_payloads(offset)
                 && decoded.is_confirmed
@@ -415,11 +419,13 @@ impl LoadedSegment {
                 offset += padded_record_bytes(decoded.header.body_length);
                 visit(decoded, &self.bytes);
             } else {
-                first_hole.get_or_insert(offset);
+                if first_hole_offset.is_none() {
+                    first_hole_offset = Some(offset);
+                }
                 offset += ALIGNMENT;
             }
         }
-        first_hole
+        first_hole_offset
     }
 }
 
@@ -455,7 +461,8 @@ pub(super) fn has_later_record(segment: &LoadedSegment, start_offset: u64, last_
         is_possible_offset && segment.segment_header.is_valid_body(original_offset, header, body)
     };
     // A misdirected write over the first record can begin in the padding of the segment's header, so that is searched too.
-    let search_start = if start_offset == SEGMENT_HEADER_BYTES { 0 } else { start_offset };
+    let is_at_first_record = start_offset == SEGMENT_HEADER_BYTES;
+    let search_start = if is_at_first_record { 0 } else { start_offset };
     (search_start..segment_length).step_by(to_usize(ALIGNMENT)).any(has_later_record_at)
 }
 

@@ -15,7 +15,7 @@ use crate::cluster::scenario::shape::Shape;
 
 /// Number of election timeouts within which a leader must notice that a follower is silent or lags.
 const ELECTION_TIMEOUTS_MAX: u64 = 4;
-/// Number of heartbeats that a leader may take in addition.
+/// Number of heartbeat intervals that a leader may take beyond those election timeouts.
 const HEARTBEAT_MARGIN: u64 = 10;
 
 /// Remembers the pre-votes and the unanswered heartbeats of each node.
@@ -24,14 +24,20 @@ pub struct Disruption {
     /// Number of heartbeats after which a leader must have noticed that a follower is silent or lags. With `None`, the timing is
     /// unknown and leaders are not checked.
     heartbeats_max: Option<u64>,
-    /// The candidates that were granted a pre-vote, each with the term for which it counts.
-    granted_pre_votes: BTreeSet<(u64, Term)>,
+    granted_pre_votes: BTreeSet<GrantedPreVote>,
     unanswered_heartbeats: SortedMap<NodePair, UnansweredHeartbeats>,
     catch_up_rounds: SortedMap<NodePair, CatchUpRound>,
-    /// Position of the latest membership change that a leader has proposed.
+    /// Log position of the latest membership change that a leader has proposed.
     last_proposal_at: Option<Position>,
     /// The latest proposed membership change, until it is checked.
     unchecked_proposal: Option<ProposedChange>,
+}
+
+/// A pre-vote that allows `candidate` to campaign in `term`.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+struct GrantedPreVote {
+    candidate: u64,
+    term: Term,
 }
 
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
@@ -48,6 +54,8 @@ struct UnansweredHeartbeats {
 }
 
 /// An index that a follower has yet to reach, and the heartbeats since its leader sent that entry.
+///
+/// The default has term 0, which no leader has, and stands for no round.
 #[derive(Default)]
 struct CatchUpRound {
     term: Term,
@@ -62,18 +70,17 @@ struct ProposedChange {
 }
 
 impl Disruption {
-    /// Creates the checker for nodes with the timing of a shape.
+    /// Creates the checker for the Raft timing in `shape`, the configuration of a run.
     pub fn new(shape: &Shape) -> Disruption {
-        Disruption {
-            heartbeats_max: Some(
-                ELECTION_TIMEOUTS_MAX * shape.election_max / shape.heartbeat + HEARTBEAT_MARGIN,
-            ),
-            ..Disruption::default()
-        }
+        let time_to_notice_ms = ELECTION_TIMEOUTS_MAX * shape.election_max;
+        let heartbeat_interval_ms = shape.heartbeat;
+        let heartbeats_max = time_to_notice_ms / heartbeat_interval_ms + HEARTBEAT_MARGIN;
+        Disruption { heartbeats_max: Some(heartbeats_max), ..Disruption::default() }
     }
 
     /// Records a message that `node` receives.
     pub fn on_receive(&mut self, node: u64, from: u64, message: &Message) {
+        // The maps have an entry for this pair only if `node` has led `from`.
         let pair = NodePair { leader: node, follower: from };
         self.unanswered_heartbeats.remove(&pair);
         if let Body::AppendAccepted { index, .. } = message.body
@@ -82,21 +89,24 @@ impl Disruption {
             self.catch_up_rounds.remove(&pair);
         }
         if matches!(&message.body, Body::PreVoteResponse(response) if response.granted) {
+            self.granted_pre_votes.insert(GrantedPreVote { candidate: node, term: message.term });
             // raft-rs also counts a late pre-vote for the next election.
             let next_term = Term::new(message.term.value().saturating_add(1));
-            self.granted_pre_votes.extend([(node, message.term), (node, next_term)]);
+            self.granted_pre_votes.insert(GrantedPreVote { candidate: node, term: next_term });
         }
     }
 
     /// Records the membership changes in entries that `node` writes or sends. The first node that has a change is its proposer.
     pub fn track_proposals(&mut self, node: u64, entries: &[Entry]) {
-        for Entry { at, content, .. } in entries {
-            if let Content::Change(change) = content
-                && self.last_proposal_at.is_none_or(|last| (last.term, last.index) < (at.term, at.index))
-            {
-                self.last_proposal_at = Some(*at);
+        for Entry { at: position, content, .. } in entries {
+            let Content::Change(change) = content else { continue };
+            let is_new_proposal = self
+                .last_proposal_at
+                .is_none_or(|last| (last.term, last.index) < (position.term, position.index));
+            if is_new_proposal {
+                self.last_proposal_at = Some(*position);
                 self.unchecked_proposal =
-                    Some(ProposedChange { leader: node, term: at.term, change: change.clone() });
+                    Some(ProposedChange { leader: node, term: position.term, change: change.clone() });
             }
         }
     }
@@ -121,8 +131,8 @@ impl Disruption {
         if let Body::Append { entries, .. } = &message.body {
             if let Some(last_entry) = entries.last() {
                 let round = self.catch_up_rounds.entry(pair).or_default();
-                // A round begins unless one of this term is in progress. The default round has term 0, which no leader has.
-                if round.term != term {
+                let is_round_in_progress = round.term == term;
+                if !is_round_in_progress {
                     *round = CatchUpRound { term, target_index: last_entry.at.index, heartbeat_count: 0 };
                 }
             }
@@ -130,7 +140,7 @@ impl Disruption {
         }
         // The target of a leadership transfer skips the pre-vote.
         let needs_pre_vote = matches!(&message.body, Body::Vote(request) if !request.transfer);
-        if needs_pre_vote && !self.granted_pre_votes.contains(&(node, term)) {
+        if needs_pre_vote && !self.granted_pre_votes.contains(&GrantedPreVote { candidate: node, term }) {
             return broken(
                 Rule::Disruption,
                 format!("node {node} campaigns in term {term} without a pre-vote"),
@@ -141,7 +151,8 @@ impl Disruption {
 
     /// Checks that `node`, the leader of `term`, has heard from a quorum.
     ///
-    /// If it has just proposed a membership change, that must hold in the new membership too, and no promoted learner may lag.
+    /// If it has just proposed a membership change, it must also have heard from a quorum of the new membership, and no promoted
+    /// learner may lag.
     pub fn check_leader(&mut self, node: u64, term: Term, membership: &Membership) -> Verdict {
         // `Change::Leave`, which leaves joint consensus, is not checked.
         let proposal = self.unchecked_proposal.take_if(|proposal| {
@@ -167,8 +178,10 @@ impl Disruption {
             unanswered.term == term && unanswered.heartbeat_count > heartbeats_max
         };
         let pair_with = |follower: u64| NodePair { leader: node, follower };
-        let mut all_followers = self.unanswered_heartbeats.range(pair_with(u64::MIN)..=pair_with(u64::MAX));
-        if !all_followers.any(|(_, unanswered)| is_silent(unanswered)) {
+        let all_followers = pair_with(u64::MIN)..=pair_with(u64::MAX);
+        let has_silent_follower =
+            self.unanswered_heartbeats.range(all_followers).any(|(_, unanswered)| is_silent(unanswered));
+        if !has_silent_follower {
             return Ok(());
         }
         let is_responsive = |member: &NodeId| {

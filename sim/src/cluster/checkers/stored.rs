@@ -1,4 +1,4 @@
-//! (Ours, stored) A store may lose its last batch once per corruption, but never returns data that was not written.
+//! (Ours) A store may lose its last batch once per corruption, but never returns data that was not written.
 //!
 //! After silent corruption, a store may recover the state before its last batch. If the newest blocks were misdirected
 //! or changed, they are indistinguishable from a batch that a power loss interrupted. Every earlier batch has a
@@ -34,7 +34,7 @@ struct Disk {
     durable_hash: u128,
     /// Whether the disk was replaced by an older copy since its last start.
     is_reverted: bool,
-    /// Number of faults that have damaged it since its last start.
+    /// Number of faults that have silently corrupted the disk since its last start.
     damage_count: usize,
 }
 
@@ -45,7 +45,7 @@ struct DiskSummary {
     formation_state: FormationState,
     hard_state: HardState,
     log_start: LogStart,
-    /// For each entry of the log, the wrapping sum of the entry hashes up to and including it, plus `compacted_sum`.
+    /// For each entry of the log, the wrapping sum of the hashes of all entries up to and including it, even compacted ones.
     prefix_sums: VecDeque<u64>,
     /// Sum of the hashes of the entries that compaction has dropped.
     compacted_sum: u64,
@@ -70,7 +70,7 @@ impl Stored {
         }
     }
 
-    /// Records that the batch of `node` is durable.
+    /// Records that the last batch of `node` is durable.
     pub fn on_written(&mut self, node: u64) {
         let disk = self.disks.entry(node).or_default();
         disk.durable_hash = disk.newest.hash();
@@ -93,17 +93,19 @@ impl Stored {
         self.disks.entry(node).or_default().damage_count += 1;
     }
 
-    /// Checks the state `durable` that `node` started with. `is_intact` is set if it is the state that the disk had
-    /// reported as durable.
+    /// Checks the state `durable` that `node` has recovered from its disk.
+    ///
+    /// `is_intact` means that `durable` has everything that the disk had reported as durable.
     pub fn on_start(&mut self, node: u64, durable: &Durable, is_intact: bool) -> Verdict {
         let disk = self.disks.entry(node).or_default();
         disk.newest = DiskSummary::of(durable);
         let recovered_hash = disk.newest.hash();
         let was_ever_written = disk.previous_hashes.contains_key(&recovered_hash)
             || recovered_hash == DiskSummary::default().hash();
-        // Each damage may cost one batch. The loss of one batch is tolerated even if no damage was recorded.
+        // Each corruption may cost one batch. The loss of one batch is tolerated even if no corruption was recorded.
         let lost_batches_max = core::mem::take(&mut disk.damage_count).max(1);
         let previous_hash_of = |state_hash: &u128| disk.previous_hashes.get(state_hash).copied();
+        // These are the last durable state, and one earlier state for each batch that may be lost.
         let mut recent_hashes =
             core::iter::successors(Some(disk.durable_hash), previous_hash_of).take(1 + lost_batches_max);
         let is_recent = recent_hashes.any(|state_hash| state_hash == recovered_hash);
@@ -153,18 +155,19 @@ impl DiskSummary {
         if let Some(formation_state) = &batch.standing {
             self.formation_state = formation_state.clone();
         }
-        if let Some(snapshot) = &batch.snapshot {
-            self.reset_log(snapshot);
+        if let Some(installed_snapshot) = &batch.snapshot {
+            self.reset_log(installed_snapshot);
         }
-        if let Some(snapshot) = &batch.compact {
-            self.compact_log(snapshot);
+        if let Some(local_snapshot) = &batch.compact {
+            self.compact_log(local_snapshot);
         }
         self.append(&batch.entries);
     }
 
     /// Drops the entries that a snapshot contains.
     fn compact_log(&mut self, snapshot: &Snapshot) {
-        for _index in self.log_start.index..snapshot.at.index.value() {
+        let dropped_count = snapshot.at.index.value().saturating_sub(self.log_start.index);
+        for _ in 0..dropped_count {
             if let Some(sum) = self.prefix_sums.pop_front() {
                 self.compacted_sum = sum;
             }
@@ -179,7 +182,7 @@ impl DiskSummary {
         self.compacted_sum = 0;
     }
 
-    /// Adds entries, each of which replaces those from its index on.
+    /// Appends entries. Each one first truncates the log at its own index.
     fn append(&mut self, entries: &[Entry]) {
         for entry in entries {
             let first_index = self.log_start.index + 1;

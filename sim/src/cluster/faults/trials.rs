@@ -2,7 +2,8 @@
 //!
 //! In a liveness mode, or [`Trial`], every call must succeed. The *fault phase* of a run ends at `faults_until`. In the
 //! *quorum phase*, which ends at `quorum_until`, a minority has *lasting faults* while the other nodes must serve. Times are
-//! in milliseconds from the start of the run.
+//! in milliseconds from the start of the run. A [`Shape`] is the configuration of a run, and a [`Window`] is a fault with its
+//! start and end.
 
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::primitives::to_u64;
@@ -42,13 +43,15 @@ pub fn finish_plan(
     faults: &mut Vec<Window>,
 ) {
     // The checks of these faults need a cluster that no other fault disturbs.
-    let forbids_targeted_faults = faults.iter().any(|window| {
+    let needs_undisturbed_cluster = faults.iter().any(|window| {
         matches!(window.fault.kind(), FaultKind::Ailment | FaultKind::Divergence | FaultKind::WrongFounder)
     });
-    let has_targeted_faults = !matches!(run_kind, Kind::Graceful | Kind::Operation)
+    let kind_allows_targeted_faults = !matches!(run_kind, Kind::Graceful | Kind::Operation);
+    if kind_allows_targeted_faults
         && !shape.is_large()
-        && !forbids_targeted_faults;
-    if has_targeted_faults && world == WorldKind::Pure {
+        && !needs_undisturbed_cluster
+        && world == WorldKind::Pure
+    {
         add_targeted_faults(&mut root_seed.stream("strikes", 0), shape, faults);
     }
     let rng = &mut root_seed.stream("trial", 0);
@@ -78,10 +81,12 @@ fn plan_lasting_run(rng: &mut Stream, world: WorldKind, shape: &mut Shape, fault
     let recovery_ms = plan.shape.recovery_bound_ms();
     let check_ms = *pick(plan.rng, &CHECK_DURATIONS_MS);
     plan.shape.extend_quorum_phase(recovery_ms + check_ms);
-    // In five of six runs, the clients' pauses are four times as long meanwhile.
+    // `pace` multiplies the clients' pauses between calls during the check.
     plan.shape.pace = *pick(plan.rng, &[1, 4, 4, 4, 4, 4]);
-    let has_three_or_five_voters = matches!(plan.shape.nodes, 3 | 5) && plan.shape.newcomers == 0;
-    if plan.shape.on_disk.is_some()
+    let has_joining_nodes = plan.shape.newcomers > 0;
+    let has_three_or_five_voters = matches!(plan.shape.nodes, 3 | 5) && !has_joining_nodes;
+    let has_state_machine_on_disk = plan.shape.on_disk.is_some();
+    if has_state_machine_on_disk
         && has_three_or_five_voters
         && damaged_node_ids.is_empty()
         && plan.rng.chance(3, 4)
@@ -115,8 +120,9 @@ fn plan_graceful_run(rng: &mut Stream, shape: &mut Shape, faults: &mut Vec<Windo
     let formed_ms = FORMED_BY_MS + dns_delay_ms;
     shape.end_faults_at(formed_ms);
     shape.cancel_workload_pause();
-    // A scheduled upgrade kills the nodes, which is not graceful. Without one, the ledger starts at its latest release.
+    // A scheduled upgrade kills the nodes, which is not graceful.
     shape.upgrade_at = DISABLED;
+    // If nothing upgrades the nodes, their state machine (the ledger) must start at its latest release.
     if procedure != RollingUpgrade && shape.has_ledger() {
         shape.program = Program::Ledger;
     }
@@ -138,8 +144,9 @@ fn add_idle_period(rng: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>
     let mut plan = Plan::new(rng, shape, faults).numbered_from(FIRST_FAULT_ID);
     let idle_start_ms = plan.shape.faults_until;
     plan.shape.extend_fault_phase(IDLE_MS + 1000);
-    plan.shape.rest =
-        Some(WorkloadPause { traffic: Traffic::Log, from: idle_start_ms, until: plan.shape.faults_until });
+    let command_pause =
+        WorkloadPause { traffic: Traffic::Log, from: idle_start_ms, until: plan.shape.faults_until };
+    plan.shape.rest = Some(command_pause);
     plan.shape.has_long_session = true;
     // A lowered limit on sessions could evict the long one.
     plan.shape.knobs.remove(&Knob::Sessions);
@@ -162,6 +169,7 @@ impl Plan<'_> {
     fn enter_liveness_mode(&mut self, trial: Trial) {
         let shape = &mut *self.shape;
         shape.trial = Some(trial);
+        // The timeouts of production (`has_defaults`) are long enough.
         if !shape.has_defaults {
             shape.election_min += 200;
             shape.election_max += 300;
@@ -179,13 +187,13 @@ impl Plan<'_> {
     fn add_lasting_fault(&mut self, world: WorldKind, node: u64, start_ms: u64) {
         // Any node except this one: the IDs after `node`, wrapping around.
         let other_node = (node + self.rng.below(self.shape.nodes - 1)) % self.shape.nodes + 1;
-        // A fault with several numbers is more likely. Only the pure world has those from 8 on: a disk that fills (8 to 10),
-        // and a slow state machine (11 to 13).
+        // The width of an arm is the weight of its fault. Only the pure world supports the last two arms.
         let choice_count = if world == WorldKind::Pure { 14 } else { 8 };
         let fault = match self.rng.below(choice_count) {
             0 => Fault::Isolation { node },
             1 => Fault::Partition { island: vec![node] },
             2 => {
+                // In half of the cases, the nodes also get different priorities for the leadership.
                 if self.rng.chance(1, 2) {
                     self.shape.has_priorities = true;
                 }
@@ -202,6 +210,7 @@ impl Plan<'_> {
                 self.ensure_large_records();
                 Fault::DiskFills { node }
             }
+            // 11..14
             _ => self.prepare_slow_machine(node, start_ms),
         };
         self.add(start_ms, self.shape.quorum_until, fault);
@@ -258,9 +267,11 @@ impl Plan<'_> {
         self.shape.upgrade_at = DISABLED;
         self.shape.cancel_workload_pause();
         let start_ms = self.shape.faults_until + LASTING_FAULT_DELAY_MS;
-        // This is 40 average election timeouts.
+        // This is 40 times the mean of the shortest and the longest election timeout.
         let duration_ms = 20 * (self.shape.election_max + self.shape.election_min);
         self.shape.extend_fault_phase(LASTING_FAULT_DELAY_MS + duration_ms);
-        self.add(start_ms, start_ms + duration_ms - 1, Fault::Ailment { node, what: Ailment::SlowDisks });
+        // The fault ends just before the fault phase does.
+        let end_ms = start_ms + duration_ms - 1;
+        self.add(start_ms, end_ms, Fault::Ailment { node, what: Ailment::SlowDisks });
     }
 }

@@ -7,25 +7,22 @@ use rivven_cluster::directory::Listing;
 use rivven_cluster::formation::{self, FormationState, Refusal, VoterSet};
 use rivven_cluster::id::{BootId, LogIndex, NodeId, Token};
 use rivven_cluster::node::{CallId, Life, Lineage, Message, Notice, Reply};
+use rivven_cluster::primitives::to_usize;
 use rivven_cluster::raft::{self, Body, Entry, Position};
 use rivven_cluster::session::ClusterTime;
 use rivven_cluster::wire::codec;
 use serde::Serialize;
 
 use super::fleet::Fleet;
-use super::host::{HostNumber, address};
+use super::host::{HOST_COUNT, HostNumber, address};
 use crate::cluster::world::identities::node_id;
 
 /// The first ID that no host gets.
 const FIRST_STRANGER_ID: u64 = 1000;
 /// Number of senders in a flood, which is more than a node remembers.
 const FLOOD_SENDER_COUNT: u64 = 66;
-/// Maximum number of links of a node: one for each temporary peer, and one for each host.
-const LINKS_MAX: usize = TEMPORARY_PEERS_MAX + HOST_COUNT;
 /// Maximum number of non-members that a node dials in order to answer them.
 const TEMPORARY_PEERS_MAX: usize = 32;
-/// The number of hosts in `host`, as a `usize`.
-const HOST_COUNT: usize = 6;
 /// Number of variants of the library's private `Origin` of a lineage: bootstrap, recovery and restore.
 const ORIGIN_VARIANT_COUNT: u64 = 3;
 
@@ -42,7 +39,7 @@ const SUPERSEDED_TAG: u32 = 66;
 enum MessageKind {
     /// The bootstrap greeting of a node with other initial voters.
     FormationGreeting,
-    /// The hello of a node with another lineage.
+    /// The *hello*, in which a node tells a peer its lineage, from a node with another lineage.
     LineageHello,
     /// A Raft heartbeat of a later term.
     Heartbeat,
@@ -58,6 +55,7 @@ enum MessageKind {
 
 /// Injects messages of a random kind into the node on `host`, and checks that they do no harm.
 pub(super) fn send_random(fleet: &mut Fleet, host: HostNumber) {
+    // A node's `standing` is Raft's soft state: its role, term and leader.
     let soft_state_before = fleet.node(host).standing();
     // This check needs a node that has not heard of any stranger yet.
     if !fleet.has_injected_strangers {
@@ -74,6 +72,7 @@ pub(super) fn send_random(fleet: &mut Fleet, host: HostNumber) {
         MessageKind::Removal,
     ]);
     let senders = match kind {
+        // Sometimes the hello claims to come from the recipient itself.
         MessageKind::LineageHello if fleet.rng.chance(1, 3) => vec![fleet.node(host).id()],
         MessageKind::FormationGreeting
         | MessageKind::LineageHello
@@ -91,11 +90,12 @@ pub(super) fn send_random(fleet: &mut Fleet, host: HostNumber) {
     };
     fleet.print_event(host, format_args!("{kind:?} from {senders:?}"));
     let halt_reason_before = fleet.node(host).status().halted;
+    let links_max = TEMPORARY_PEERS_MAX + to_usize(HOST_COUNT);
     for from in senders {
         let Some(message) = random_message(fleet, host, from, kind) else { return };
         fleet.inject(host, from, message);
         assert_eq!(fleet.node(host).standing(), soft_state_before, "{kind:?} from {from} changes no role");
-        assert!(fleet.links[&host].len() <= LINKS_MAX, "the links of a node are limited");
+        assert!(fleet.links[&host].len() <= links_max, "the links of a node are limited");
     }
     assert_eq!(fleet.node(host).status().halted, halt_reason_before, "{kind:?} stops no node");
 }
@@ -113,15 +113,16 @@ fn check_other_cluster_is_ignored(fleet: &mut Fleet, host: HostNumber) {
         return;
     }
     let (sender_state, follow_up) = if fleet.rng.chance(1, 2) {
+        let joining_state = FormationState::Joining { cluster: other_voters, token, repairs: false };
         let listing = Listing { address: sender_address, token, votes: true };
-        (
-            FormationState::Joining { cluster: other_voters, token, repairs: false },
-            Message::Announce { listing, life: Life::New, proves: None },
-        )
+        let join_request = Message::Announce { listing, life: Life::New, proves: None };
+        (joining_state, join_request)
     } else {
         let notice = Notice::Refused(Refusal::NotTakenIn { peer: from, reason: String::new() });
-        (FormationState::Formed(other_voters), Message::Notice { to, token: Token::default(), notice })
+        let join_refusal = Message::Notice { to, token: Token::default(), notice };
+        (FormationState::Formed(other_voters), join_refusal)
     };
+    // The stranger first reports its bootstrap state (`standing`), without a list of voters (`names`).
     let answer = Message::Formation(formation::Message::Answer { standing: sender_state, names: None });
     fleet.inject(host, from, answer);
     let refusal_and_indexes = |fleet: &Fleet| (fleet.node(host).status().refusal, fleet.node(host).indexes());
@@ -149,7 +150,7 @@ fn random_message(fleet: &mut Fleet, host: HostNumber, from: NodeId, kind: Messa
     Some(match kind {
         MessageKind::FormationGreeting => {
             let sender_voters = VoterSet::new([from].into()).expect("not empty");
-            // A member is always greeted by a node of another cluster.
+            // Only a member runs Raft, and so has a term. To a member, the sender always claims to belong to another cluster.
             let is_member = recipient_term.is_some();
             let sender_state = if !is_member && fleet.rng.chance(1, 2) {
                 FormationState::Fresh
@@ -166,19 +167,12 @@ fn random_message(fleet: &mut Fleet, host: HostNumber, from: NodeId, kind: Messa
             lineages.retain(|lineage| Some(*lineage) != recipient_lineage);
             let lineage = fleet.pick(&lineages);
             let origin = fleet.rng.below(ORIGIN_VARIANT_COUNT);
-            let claimed_voters = fleet.pick(&[None, initial_voters]);
+            let voters = fleet.pick(&[None, initial_voters]);
             let is_response = false;
             let knows_recipient = true;
-            // These are the fields of the library's private hello, in the order of their encoding.
-            let hello = (
-                lineage,
-                origin,
-                claimed_voters,
-                sender_address,
-                recipient_address,
-                is_response,
-                knows_recipient,
-            );
+            // These are the fields of the library's private `Greeting`, in the order of their encoding.
+            let hello =
+                (lineage, origin, voters, sender_address, recipient_address, is_response, knows_recipient);
             extension_message(from, HELLO_TAG, &hello)
         }
         // Only a leader knows all members, and can therefore tell that the sender is not a member.
@@ -186,8 +180,9 @@ fn random_message(fleet: &mut Fleet, host: HostNumber, from: NodeId, kind: Messa
         MessageKind::Heartbeat => {
             let body = Body::Heartbeat { commit: LogIndex::new(1), context: Bytes::new() };
             let is_misaddressed = fleet.rng.chance(1, 100);
-            let to = if is_misaddressed { from } else { to };
-            Message::Raft(raft::Message { to, term: recipient_term?.next(), body })
+            let addressee = if is_misaddressed { from } else { to };
+            let later_term = recipient_term?.next();
+            Message::Raft(raft::Message { to: addressee, term: later_term, body })
         }
         MessageKind::Announcement => {
             let listing = Listing { address: sender_address, token: Token::default(), votes: true };

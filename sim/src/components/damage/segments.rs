@@ -1,4 +1,4 @@
-//! The processes of a node whose segment log is damaged while they write, read, scrub and repair it.
+//! Runs one process after another on a segment log, and damages the log while they write, read, scrub and repair it.
 
 use rivven_cluster::driver::{Folder, ReadOnly, SegmentStorage, Storage, StorageError};
 use rivven_cluster::node::WriteBatch;
@@ -51,7 +51,8 @@ pub(super) fn simulate(run: &mut Run) {
     let faults = Faults { enabled_kinds, lacks_seals, ..Faults::default() };
     let mut host = Host { run, disk: SimFolder::default(), faults, segment_bytes };
     host.write_initial_history().expect("the disk is intact");
-    if segment_bytes == SEGMENT_BYTES {
+    let has_large_segments = segment_bytes == LARGE_SEGMENT_BYTES;
+    if !has_large_segments {
         crashes::check_double_crashes(host.run, &host.disk);
     }
     for process_number in 1..=PROCESS_COUNT {
@@ -72,6 +73,7 @@ pub(super) fn simulate(run: &mut Run) {
             host.faults.assert_explains(&error, Severity::FailsAnything);
         }
         let crash_mode = *pick(&mut host.run.rng, &[CrashMode::Killed, CrashMode::Torn, CrashMode::Lost]);
+        // The process crashes, after a random prefix of its pending disk operations.
         host.disk.cut(crash_mode, &mut host.run.rng);
         if host.run.rng.chance(1, 3) && host.disk.content("checkpoint").is_some() {
             host.run.print_event(format_args!("the checkpoint is lost"));
@@ -82,6 +84,7 @@ pub(super) fn simulate(run: &mut Run) {
 
 impl Host<'_> {
     fn open_store<F: Folder>(&mut self, folder: F) -> Result<SegmentStorage<F>, StorageError> {
+        // The salt of a store may be any number.
         let random_salt = self.run.rng.below(u64::MAX);
         SegmentStorage::resume_sized(folder, &owner(), random_salt, self.segment_bytes, |_progress| {})
     }
@@ -114,6 +117,7 @@ impl Host<'_> {
     /// Completes the pending disk operations, so that no crash can undo the last write.
     fn make_durable(&mut self) {
         self.disk.settle();
+        // A recovery may no longer return the state before that write.
         self.run.history.model_before_last_write = None;
     }
 
@@ -122,7 +126,7 @@ impl Host<'_> {
         self.run.print_event(format_args!("a process starts on {:?}", layout::file_names(&self.disk)));
         self.lift_space_limit();
         self.disk.clear_out_of_space();
-        // Such a file requests a verification of the whole log, so the start also finds damage that only reads would meet.
+        // A `verify-` file makes the start verify the whole log, so that it also finds damage that otherwise only fails reads.
         let verifies_at_start = !layout::names_with_prefix(&self.disk, "verify-").is_empty();
         let opens_read_only = self.open_store(ReadOnly(self.disk.attach())).is_ok();
         let open_result = self.open_store(self.disk.attach());
@@ -162,6 +166,7 @@ impl Host<'_> {
         for _ in 0..operation_count {
             self.make_durable();
             let segments_before = layout::segment_names(&self.disk);
+            // The width of an arm is the weight of its operation. The last arm, an ordinary write or snapshot, has the rest.
             match self.run.rng.below(40) {
                 0..5 => self.inject_damage(store)?,
                 5..17 => {
@@ -241,7 +246,7 @@ impl Host<'_> {
     /// Offers the store a repair with a batch that may be intact, deleted or replaced, as a late reply of another replica does.
     fn offer_random_repair(&mut self, store: &mut Store) -> Result<(), StorageError> {
         let appended_batches = &self.run.history.appended_batches;
-        // The bound of a draw must not be zero.
+        // A position is drawn even if there is no batch, and the bound of a draw must not be zero.
         let position = below(&mut self.run.rng, appended_batches.len().max(1));
         let Some((&(partition, _epoch, _offset), batch)) = appended_batches.iter().nth(position) else {
             return Ok(());
@@ -290,7 +295,7 @@ impl Host<'_> {
                 self.faults.worst_severity >= Severity::FailsStart,
                 "the scrub rejects an intact snapshot"
             );
-            // The snapshot in use is saved again. It replaces any newer one that was saved but is not in use yet.
+            // The snapshot in use is saved again. That replaces any newer one that is not in use yet, so the model drops it, too.
             let model = &mut self.run.history.model;
             model.take_saved_snapshot();
             store.save(model.durable.snapshot.as_ref().expect("the node is a member"))?;
@@ -334,16 +339,18 @@ impl Host<'_> {
         self.lift_space_limit();
         for _ in 0..SCRUB_PASS_COUNT {
             self.finish_scrub_pass(store)?;
-            // Compact until no work remains.
+            // `tidy` does one step of compaction, and returns whether work remains.
             while store.tidy()? {}
             self.make_durable();
         }
         self.run.history.model.check_records(store);
         if self.faults.worst_severity < Severity::OutlastsScrub {
-            self.run.marks.add_if(Mark::Healed, self.faults.worst_severity == Severity::FailsStart);
+            let would_have_failed_start = self.faults.worst_severity == Severity::FailsStart;
+            self.run.marks.add_if(Mark::Healed, would_have_failed_start);
             self.faults.worst_severity = Severity::Harmless;
         }
         offline::run_random_tool(self.run, &self.disk, &self.faults);
+        // A probe tests one rare fault on a copy of the disk.
         probes::run_random_probe(self.run, &self.disk, &self.faults);
         Ok(())
     }

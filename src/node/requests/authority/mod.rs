@@ -17,7 +17,7 @@ use crate::partition::replicas::message::ReplicaMessage;
 /// How far a caller is trusted. Each rank may do all that a lower one may.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Rank {
-    /// A node that was removed, or whose name was revoked.
+    /// A node that was removed, or whose name was revoked. As the lowest rank, it is what an unrestricted request needs.
     Removed,
     /// A client, or a node that is not known to be a member.
     Client,
@@ -54,6 +54,7 @@ impl Rank {
             RemoteRequest::Members => Rank::Removed,
             RemoteRequest::Propose(proposal) => Rank::needed_for_proposal(proposal),
             RemoteRequest::Node(request) => Rank::needed_for_node_request(request),
+            // An `Exchange` produces or consumes records. `Unknown` is a request of a later release.
             RemoteRequest::Query(_)
             | RemoteRequest::QueryStale(_)
             | RemoteRequest::Status
@@ -63,10 +64,11 @@ impl Rank {
             | RemoteRequest::Exchange(..)
             | RemoteRequest::Explain { .. }
             | RemoteRequest::Unknown => Rank::Client,
-            // The handler of `ChangeMembers` lets a member remove only itself.
+            // `WriteFlight` dumps the flight recorder to a file. The handler of `ChangeMembers` lets a member remove only itself.
             RemoteRequest::Entries { .. } | RemoteRequest::WriteFlight | RemoteRequest::ChangeMembers(_) => {
                 Rank::Member
             }
+            // `HandOver` transfers the leadership.
             RemoteRequest::AddMember { .. } | RemoteRequest::HandOver { .. } => Rank::Operator,
             RemoteRequest::Illegal => Rank::Internal,
         }
@@ -77,6 +79,7 @@ impl Rank {
             // A cluster that was restored as an independent copy has removed the original nodes. A client with the certificate of
             // such a node must still be able to tell the two clusters apart.
             NodeRequest::Lineage => Rank::Removed,
+            // `Moves` lists the partition reassignments, and `SetFactor` changes the replication factor of a topic.
             NodeRequest::Health
             | NodeRequest::AwaitApplied(_)
             | NodeRequest::Moves
@@ -94,12 +97,14 @@ impl Rank {
                     Rank::Operator
                 }
             },
-            NodeRequest::Enroll(request) => match request {
+            NodeRequest::Enroll(enrollment_request) => match enrollment_request {
+                // A member sends these while it admits a joining node and signs its certificate.
                 EnrollmentRequest::Admit(_)
                 | EnrollmentRequest::AdmitProved(..)
                 | EnrollmentRequest::Uncertified
                 | EnrollmentRequest::Preview(_)
                 | EnrollmentRequest::Change(Change::Certify(..)) => Rank::Member,
+                // These list, create and revoke join tokens.
                 EnrollmentRequest::Tokens
                 | EnrollmentRequest::Change(Change::Create { .. } | Change::Revoke(_)) => Rank::Operator,
                 EnrollmentRequest::Change(
@@ -156,6 +161,7 @@ impl Rank {
             | PeerMessage::Greeting(_)
             | PeerMessage::Forward { .. }
             | PeerMessage::Forwards { .. } => Rank::Removed,
+            // These responses and notices may come from a member that this node does not know yet.
             PeerMessage::Notice { .. }
             | PeerMessage::Dismissed { .. }
             | PeerMessage::Meet { .. }
@@ -179,6 +185,8 @@ impl Rank {
             | PeerMessage::ClusterAge { .. }
             | PeerMessage::EqualAges
             | PeerMessage::Unknown => Rank::Client,
+            // These ask this node for data, or report to it. `Beat` is a heartbeat for the controller, `Alterations` are ISR
+            // changes, and a `Sighting` reports a later generation of the cluster.
             PeerMessage::ReadIndex(_)
             | PeerMessage::Probe(_)
             | PeerMessage::Sighting(_)
@@ -198,20 +206,20 @@ impl Rank {
     }
 }
 
-/// Checks that a sender is not revoked, and has at least this rank.
+/// Checks that a sender is not revoked, and has at least `required_rank`.
 pub(in crate::node) fn check_sender(
     cx: &Context,
     sender: &Sender,
     required_rank: Rank,
 ) -> Result<(), Rejection> {
     cx.access.policy.check_revocations(sender)?;
-    let role = sender.principal.role();
-    let rank = Rank::of(cx, role);
+    let caller = sender.principal.role();
+    let rank = Rank::of(cx, caller);
     if rank >= required_rank {
         return Ok(());
     }
     if rank == Rank::Removed
-        && let Caller::Node(node) = role
+        && let Caller::Node(node) = caller
     {
         return Err(Denial::removed(node).into());
     }

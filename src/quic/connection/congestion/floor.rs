@@ -17,6 +17,7 @@ const EIGHTHS_KEPT_AFTER_LOSS: u64 = 7;
 /// A further loss before the floor has recovered reduces it to 5/8.
 const EIGHTHS_KEPT_AFTER_REPEATED_LOSS: u64 = 5;
 
+/// The lower bound of the congestion window, and the measurements that it is derived from.
 #[derive(Clone, Copy)]
 pub(super) struct Floor {
     /// Estimate of the BDP: the bytes that the path delivers per minimum RTT.
@@ -25,7 +26,7 @@ pub(super) struct Floor {
     margin_bytes: u64,
     /// Value of `bdp_bytes` when the round-trip time last showed a queue, or `None` if it has not since the last loss.
     ///
-    /// If the path delivers clearly more without a queue, another flow has ended, and the floor doubles.
+    /// If the path later delivers clearly more than this without a queue, another flow has ended, and the floor doubles.
     bdp_bytes_at_last_queue: Option<u64>,
     /// Start of the current round.
     round_start: Instant,
@@ -85,6 +86,7 @@ impl Floor {
         // An app-limited round underestimates the path, so it can only raise the estimate.
         self.bdp_bytes = if self.is_app_limited { sample_bytes.max(self.bdp_bytes) } else { sample_bytes };
         let queue_delay_max = QUEUE_DELAY_MAX.min(min_rtt / 4);
+        // Half of the tolerated delay already shows that a queue has formed.
         let has_queue = smoothed_rtt > min_rtt + queue_delay_max / 2;
         if has_queue {
             self.bdp_bytes_at_last_queue = Some(self.bdp_bytes);
@@ -104,15 +106,18 @@ impl Floor {
 
     /// Handles the first loss of a round trip. While the losses continue, the floor falls faster than CUBIC's window.
     pub(super) fn on_loss(&mut self, now: Instant) {
-        // A loss clears the margin, and only the first round after the recovery restores it.
-        let is_repeated_loss = self.margin_bytes == 0;
         let eighths_kept =
-            if is_repeated_loss { EIGHTHS_KEPT_AFTER_REPEATED_LOSS } else { EIGHTHS_KEPT_AFTER_LOSS };
+            if self.has_recovered() { EIGHTHS_KEPT_AFTER_LOSS } else { EIGHTHS_KEPT_AFTER_REPEATED_LOSS };
         *self = Floor {
             bdp_bytes: self.bdp_bytes / 8 * eighths_kept,
             last_loss_at: Some(now),
             ..Floor::new(now)
         };
+    }
+
+    /// Returns whether the margin is back. A loss clears it, and only the first round after the recovery restores it.
+    fn has_recovered(&self) -> bool {
+        self.margin_bytes > 0
     }
 }
 
