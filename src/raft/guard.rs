@@ -119,16 +119,16 @@ pub(super) fn admit(recipient: &Recipient<'_>, from: NodeId, message: &Message) 
             require(is_hint_valid, Refusal::AckBeyondLog)?;
             recipient.check_acknowledged_indexes(&[hint.index, *commit])
         }
-        Body::Vote(ballot) | Body::PreVote(ballot) => {
+        Body::Vote(request) | Body::PreVote(request) => {
             // The promise does not apply to a leadership transfer, because the leader has given up its lease.
-            require(ballot.transfer || !recipient.has_promised_not_to_vote, Refusal::VotePromised)?;
+            require(request.transfer || !recipient.has_promised_not_to_vote, Refusal::VotePromised)?;
             require(
-                is_valid_position(ballot.last) && is_valid_position(ballot.commit),
+                is_valid_position(request.last) && is_valid_position(request.commit),
                 Refusal::MalformedBallot,
             )
         }
-        Body::VoteResponse(verdict) | Body::PreVoteResponse(verdict) => {
-            recipient.check_vote_response(*verdict)
+        Body::VoteResponse(response) | Body::PreVoteResponse(response) => {
+            recipient.check_vote_response(*response)
         }
         Body::Heartbeat { commit, context } => {
             recipient.check_no_second_leader(message.term)?;
@@ -258,8 +258,8 @@ impl Recipient<'_> {
 
     /// Checks a response to a vote request. A candidate sends the request only once its log is durable, so a response
     /// cannot arrive earlier. A leader may get late responses while it is writing new entries.
-    fn check_vote_response(&self, verdict: Verdict) -> Result<(), Refusal> {
-        require(is_valid_position(verdict.commit), Refusal::MalformedBallot)?;
+    fn check_vote_response(&self, response: Verdict) -> Result<(), Refusal> {
+        require(is_valid_position(response.commit), Refusal::MalformedBallot)?;
         require(self.is_leader() || self.is_log_durable, Refusal::PrematureVote)
     }
 }

@@ -123,12 +123,12 @@ impl Connections {
     ///
     /// If the certificate has been replaced, this fails with [`Failure::NotSent`], so that the request is retried with the new one.
     async fn reload_refused_certificate(&self, refused_generation: u64) -> Result<(), Failure> {
-        let has_refused_certificate = || self.certificate_generation.get() == refused_generation;
-        if has_refused_certificate() {
+        let is_certificate_unchanged = || self.certificate_generation.get() == refused_generation;
+        if is_certificate_unchanged() {
             self.reloader.reload_now().await;
         }
         // The reload may have found no new certificate.
-        if has_refused_certificate() {
+        if is_certificate_unchanged() {
             return Ok(());
         }
         Err(Failure::NotSent("the connection had the client's previous certificate".to_owned()))

@@ -57,10 +57,10 @@ const WALL_CLOCK_ERROR_SECONDS_MAX: u64 = 250_000_000;
 
 /// Adds one operation, and changes the shape if the operation needs another one.
 ///
-/// `variant` selects the operation. It is a number below [`VARIANT_COUNT`] that the seed determines.
+/// `variant_number` selects the operation. It is a number below [`VARIANT_COUNT`] that the seed determines.
 #[expect(clippy::wildcard_enum_match_arm, reason = "only the reassignments are left")]
 pub fn add_operation(
-    variant: u64,
+    variant_number: u64,
     rng: &mut Stream,
     world: WorldKind,
     shape: &mut Shape,
@@ -75,7 +75,7 @@ pub fn add_operation(
     let kinds: Vec<FaultKind> =
         FaultKind::ALL.iter().copied().chain(data_losses).filter(is_possible).collect();
     // Each entry of the list gets an equal share of the variants.
-    let kind_index = to_usize(variant * to_u64(kinds.len()) / VARIANT_COUNT);
+    let kind_index = to_usize(variant_number * to_u64(kinds.len()) / VARIANT_COUNT);
     let Some(kind) = kinds.get(kind_index) else { return };
     let mut plan = Plan::new(rng, shape, faults);
     match kind {

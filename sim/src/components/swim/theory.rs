@@ -259,14 +259,14 @@ pub fn mass_failure(member_count: usize, survivor_count: usize, seed: u64) -> Co
 
 /// Measures the time until 99.99 % of the members know that one member has changed its metadata.
 #[must_use]
-pub fn dissemination(member_count: usize, attempt_count: u64, seed: u64) -> Comparison {
+pub fn dissemination(member_count: usize, repetition_count: u64, seed: u64) -> Comparison {
     let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(WARM_UP);
     let mut spread_times = Vec::new();
-    for attempt in 0..attempt_count {
+    for repetition in 0..repetition_count {
         // The stride of 13 scatters the changing members over the slots.
-        let slot = to_usize(attempt * 13) % member_count;
-        world.send_input(slot, Input::Describe(attempt.to_le_bytes().to_vec()));
+        let slot = to_usize(repetition * 13) % member_count;
+        world.send_input(slot, Input::Describe(repetition.to_le_bytes().to_vec()));
         world.run_for(Duration::from_millis(1));
         let epoch = world.swim(slot).expect("it runs").record().epoch;
         let informed_count_min = member_count - member_count / 10_000;
@@ -346,8 +346,8 @@ pub fn merge(member_count: usize, partition_seconds: u64, seed: u64) -> Vec<Comp
 pub fn join(member_count: usize, seed: u64) -> Vec<Comparison> {
     let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(WARM_UP);
-    let joiner = world.join();
-    let knows_all = |world: &World| world.swim(joiner).is_some_and(|swim| swim.size() > member_count);
+    let joiner_slot = world.join();
+    let knows_all = |world: &World| world.swim(joiner_slot).is_some_and(|swim| swim.size() > member_count);
     let time_to_know_all = world.run_until_done(CHECK_INTERVAL, Duration::from_secs(60), knows_all);
     let time_to_agree = world.run_until_done(CHECK_INTERVAL, Duration::from_secs(60), agrees_on_membership);
     let total_time =
@@ -402,20 +402,20 @@ pub fn false_suspicions(loss_percent: u64, failed_probes_min: u64, seed: u64) ->
 
 /// Checks that a member that was paused for half a minute does not declare others dead.
 #[must_use]
-pub fn pause(member_count: usize, attempt_count: u64, seed: u64) -> Comparison {
+pub fn pause(member_count: usize, repetition_count: u64, seed: u64) -> Comparison {
     let mut death_count = 0;
-    for attempt in 0..attempt_count {
-        let mut world = World::new(Setting::new(member_count, seed + attempt));
+    for repetition in 0..repetition_count {
+        let mut world = World::new(Setting::new(member_count, seed + repetition));
         world.event_filter = is_death;
         // The pauses begin at different points of the protocol period.
-        world.run_for(WARM_UP + Duration::from_millis(attempt * 91));
-        let paused_member = 0;
-        world.pause(paused_member, Duration::from_secs(30));
+        world.run_for(WARM_UP + Duration::from_millis(repetition * 91));
+        let paused_slot = 0;
+        world.pause(paused_slot, Duration::from_secs(30));
         world.run_for(Duration::from_secs(90));
-        death_count += to_u64(world.deaths(paused_member + 1..).count());
+        death_count += to_u64(world.deaths(paused_slot + 1..).count());
     }
     let name =
-        format!("healthy members declared dead by one that was stopped for 30 s, {attempt_count} runs");
+        format!("healthy members declared dead by one that was stopped for 30 s, {repetition_count} runs");
     Comparison::no_deaths(&name, death_count)
 }
 

@@ -114,12 +114,12 @@ impl WaitingQueries {
         numbers
     }
 
-    /// Ends the wait of these queries, which have missed no change up to `seen_index`.
-    pub(in crate::node) fn release(&mut self, numbers: &[u64], seen_index: LogIndex) {
+    /// Ends the wait of these queries, which have missed no change up to `unchanged_until`.
+    pub(in crate::node) fn release(&mut self, numbers: &[u64], unchanged_until: LogIndex) {
         for number in numbers {
             if let Some(WaitingQuery { id, query, .. }) = self.remove(*number) {
                 let release_number = self.allocate_number();
-                self.released.insert(release_number, (id, Query { seen: Some(seen_index), ..query }));
+                self.released.insert(release_number, (id, Query { seen: Some(unchanged_until), ..query }));
             }
         }
     }
