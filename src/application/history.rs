@@ -89,7 +89,7 @@
 //!         codec::encode(&changes).into()
 //!     }
 //!
-//!     /// If there is no change yet, the query waits for the empty prefix, which matches every key.
+//!     /// If there is no change yet, the query waits for a key with the empty prefix, which is any key.
 //!     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
 //!         let after: LogIndex = codec::decode(query).ok()?;
 //!         // If the changes are compacted, the query is answered at once.
@@ -216,7 +216,7 @@ impl<V> History<V> {
     }
 
     fn exceeds_limits(&self, bytes_max: usize) -> bool {
-        // The simulator can lower a limit with its `Knob`.
+        // This is `CHANGES_MAX`, unless the simulator has lowered the limit.
         let changes_max = Knob::HistoryChanges.or(CHANGES_MAX);
         self.changes.len() > changes_max || self.bytes > bytes_max
     }
@@ -270,7 +270,7 @@ impl<V> History<V> {
     /// Returns those changes after `index` that have not been compacted, in order.
     ///
     /// They can include changes at the compaction index itself. One log entry can end several sessions and then apply a
-    /// command, and the history is trimmed after each of these steps, so a trim can drop only a part of its changes.
+    /// command. The history is trimmed after each of these steps, so the later steps add changes at an index that is compacted.
     pub(crate) fn retained_after(&self, index: LogIndex) -> impl Iterator<Item = &Change<V>> {
         let first_position = self.changes.partition_point(|(change, _)| change.at <= index);
         self.changes.range(first_position..).map(|(change, _)| Arc::as_ref(change))

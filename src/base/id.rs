@@ -1,7 +1,8 @@
 //! Identifiers, counters and names.
 //!
 //! Each has its own type, so passing a term where an index is expected does not compile. Names are validated when they
-//! are parsed or deserialized, so every [`ClusterName`] and [`PeerName`] is valid.
+//! are parsed or deserialized, so every [`ClusterName`] and [`PeerName`] is valid. An error quotes the invalid text with
+//! any private key or join token redacted.
 
 use core::fmt;
 use core::net::IpAddr;
@@ -186,7 +187,8 @@ impl PartitionId {
     #[doc(hidden)]
     #[must_use]
     pub fn tombstones_of(self) -> Option<PartitionId> {
-        if self.number & PartitionId::TOMBSTONE_LOG_BIT == 0 {
+        let is_tombstone_log = self.number & PartitionId::TOMBSTONE_LOG_BIT != 0;
+        if !is_tombstone_log {
             return None;
         }
         Some(PartitionId { number: self.number & !PartitionId::TOMBSTONE_LOG_BIT, ..self })
@@ -243,7 +245,7 @@ impl PeerName {
     #[must_use]
     pub fn host(&self) -> &str {
         // Parsing has validated that there is a port, so the fallback is never used.
-        let host = self.0.rsplit_once(':').map_or(self.as_str(), |(host, _)| host);
+        let host = self.0.rsplit_once(':').map_or(self.as_str(), |(host, _port)| host);
         host.trim_start_matches('[').trim_end_matches(']')
     }
 
@@ -263,7 +265,7 @@ impl PeerName {
     #[must_use]
     pub fn port(&self) -> u16 {
         // Parsing has validated the port, so the default is never used.
-        self.0.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or_default()
+        self.0.rsplit_once(':').and_then(|(_host, port)| port.parse().ok()).unwrap_or_default()
     }
 }
 

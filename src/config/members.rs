@@ -3,6 +3,8 @@
 //! `node.members` has one address per line, and `node.lineage` the lineage: the ID and generation of the cluster. Both are
 //! caches next to `node.yaml`, or in the data directory if that place is read-only. Nothing fails if one is missing or damaged.
 //! A node that `join` has set up enters only the cluster with that lineage.
+//!
+//! In a [`NodeFile`], `settings` are the values as written, and `runnable` has the address and the paths with defaults applied.
 #![expect(clippy::disallowed_methods, reason = "this writes the files of a node")]
 
 use std::fs;
@@ -55,7 +57,7 @@ impl NodeFile {
     #[must_use]
     pub fn lineage(&self) -> Option<Lineage> {
         let CachePaths { next_to_file, in_data_dir } = self.cache_paths(LINEAGE_CACHE);
-        let read_lineage = |path: &Path| fs::read_to_string(path).ok()?.parse().ok();
+        let read_lineage = |path: &Path| fs::read_to_string(path).ok()?.parse::<Lineage>().ok();
         // A copy in the data directory is the newer one, because a successful write next to the file deletes it.
         read_lineage(&in_data_dir).or_else(|| read_lineage(&next_to_file))
     }
@@ -70,10 +72,11 @@ impl NodeFile {
         }
         let bind_address = self.settings.bind_address;
         let advertised = self.runnable.advertise_address.clone();
-        let ip =
+        let local_ip =
             if bind_address.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { bind_address.ip() };
+        let local_socket = SocketAddr::new(local_ip, bind_address.port());
         // An existing data directory shows that this is the node's own host.
-        if let Ok(listening) = SocketAddr::new(ip, bind_address.port()).to_string().parse::<PeerName>()
+        if let Ok(listening) = local_socket.to_string().parse::<PeerName>()
             && listening != advertised
             && self.runnable.data_dir.exists()
         {
@@ -152,7 +155,8 @@ fn write_cache(path: &Path, text: &str) -> io::Result<()> {
     if fs::read_to_string(path).is_ok_and(|stored| stored == text) {
         return Ok(());
     }
-    let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
+    let directory = path.parent().unwrap_or(path);
+    let mut file = tempfile::NamedTempFile::new_in(directory)?;
     file.write_all(text.as_bytes())?;
     file.as_file().set_permissions(fs::Permissions::from_mode(0o644))?;
     file.persist(path)?;

@@ -1,6 +1,6 @@
 //! Tracks the requests that wait for a reply of the node, and routes each reply to its caller.
 //!
-//! It also collects the node's [`Vitals`]: the latencies, the recent alarms and the uptime, which only the driver knows.
+//! It also collects the node's [`Vitals`]: the latencies, the recent incidents and the uptime, which only the driver knows.
 //! They are added to each reply to a health request.
 
 use core::time::Duration;
@@ -15,7 +15,7 @@ use crate::node::protocol::request::Purpose;
 use crate::node::{Caller, Event, Reply, Request, RequestTiming, Vitals};
 use crate::swim;
 
-/// Time for which the vitals report an alarm. The alerting rules for the metrics use the same duration.
+/// Time for which the vitals report an incident. The alerting rules for the metrics use the same duration.
 const ALARM_WINDOW: Duration = Duration::from_mins(15);
 
 /// Fills in the vitals that depend on the node's directory and transport. It must not block.
@@ -36,7 +36,7 @@ pub(super) struct Callers {
     pub(super) host_describer: Option<DescribeHost>,
 }
 
-/// An incident that needs an operator's attention.
+/// An event that needs an operator's attention.
 #[derive(Clone, Copy)]
 struct Alarm {
     at: Instant,
@@ -76,7 +76,8 @@ impl Callers {
         reply_to: ReplyTo,
     ) -> RequestId {
         let purpose = request.purpose();
-        if !matches!(purpose, Purpose::Health | Purpose::Management) {
+        let is_data_request = !matches!(purpose, Purpose::Health | Purpose::Management);
+        if is_data_request {
             self.latencies.count_request();
         }
         self.last_request_id = self.last_request_id.next();
@@ -154,10 +155,10 @@ impl Callers {
         }
     }
 
-    /// Remembers an event if the vitals report it as an alarm.
+    /// Remembers an event if the vitals report it as an incident.
     pub(super) fn on_event(&mut self, now: Instant, local_id: NodeId, event: &Event) {
-        if let Event::Alarm { from, .. } = event {
-            self.last_raft_violation = Some(Alarm { at: now, node: *from });
+        if let Event::Alarm { from: violating_peer, .. } = event {
+            self.last_raft_violation = Some(Alarm { at: now, node: *violating_peer });
         } else if let Event::Gossip(swim::Event::IdConflict(node)) = event {
             self.last_duplicate_id = Some(Alarm { at: now, node: *node });
         } else if let Event::Gossip(swim::Event::Fenced) = event {
@@ -167,14 +168,14 @@ impl Callers {
     }
 
     fn vitals(&self, now: Instant, wall_time: WallSeconds) -> Vitals {
-        let node_if_recent = |alarm: Option<Alarm>| match alarm {
-            Some(alarm) if now < alarm.at + ALARM_WINDOW => Some(alarm.node),
+        let node_if_recent = |last_incident: Option<Alarm>| match last_incident {
+            Some(incident) if now < incident.at + ALARM_WINDOW => Some(incident.node),
             Some(_) | None => None,
         };
         let mut vitals = Vitals {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             uptime: now.saturating_since(self.started_at),
-            wall_clock: (wall_time != WallSeconds::UNKNOWN).then(|| wall_time.unix()),
+            wall_clock: if wall_time == WallSeconds::UNKNOWN { None } else { Some(wall_time.unix()) },
             duplicate_id: node_if_recent(self.last_duplicate_id),
             raft_violation: node_if_recent(self.last_raft_violation),
             ..Vitals::default()

@@ -112,10 +112,10 @@ pub(super) fn admit(recipient: &Recipient<'_>, from: NodeId, message: &Message) 
     match &message.body {
         Body::Append { previous, entries, .. } => recipient.check_append(message.term, *previous, entries),
         Body::AppendAccepted { index, commit } => recipient.check_acknowledged_indexes(&[*index, *commit]),
-        Body::AppendRejected { index, hint, commit } => {
-            // `BIRTH` is the position before the first entry of every log, so no correct hint is below it.
+        Body::AppendRejected { index: rejected_index, hint, commit } => {
+            // The hint is the last position at which the logs may match. All logs match at `BIRTH`, the cluster's bootstrap.
             let is_hint_valid =
-                BIRTH.index <= hint.index && hint.index <= *index && hint.term <= message.term;
+                (BIRTH.index..=*rejected_index).contains(&hint.index) && hint.term <= message.term;
             require(is_hint_valid, Refusal::AckBeyondLog)?;
             recipient.check_acknowledged_indexes(&[hint.index, *commit])
         }
@@ -204,7 +204,8 @@ impl Recipient<'_> {
     /// Checks that this sender may send this kind of message.
     ///
     /// Members may send anything, and removed members nothing. An unknown node may send the requests of a leader or
-    /// a candidate. A suspended member counts as unknown, because it may have rejoined in entries that this node lacks.
+    /// a candidate. A member that was suspended for a damaged disk counts as unknown, because it may have rejoined in entries
+    /// that this node lacks.
     fn check_sender(&self, from: NodeId, body: &Body) -> Result<(), Refusal> {
         let membership = self.raw.store().membership();
         if membership.contains(from) {
@@ -250,7 +251,7 @@ impl Recipient<'_> {
         require(!leads_same_term, Refusal::SecondLeader)
     }
 
-    /// Checks that a peer acknowledges only entries that this leader has.
+    /// If this node is the leader, checks that a peer acknowledges only entries that are in its log.
     fn check_acknowledged_indexes(&self, indexes: &[LogIndex]) -> Result<(), Refusal> {
         let is_within_log = indexes.iter().all(|index| index.value() <= self.last_index());
         require(!self.is_leader() || is_within_log, Refusal::AckBeyondLog)
@@ -266,7 +267,9 @@ impl Recipient<'_> {
 
 /// Returns whether index and term are both 0, which means "no entry", or both not 0.
 fn is_valid_position(position: Position) -> bool {
-    (position.index == LogIndex::new(0)) == (position.term == Term::new(0))
+    let has_index = position.index != LogIndex::new(0);
+    let has_term = position.term != Term::new(0);
+    has_index == has_term
 }
 
 /// Returns whether `term` is not 0, which raft-rs reserves for its local messages.

@@ -72,8 +72,9 @@ pub struct Selection {
 impl Selection {
     /// Validates the arguments, and returns the configuration of a sweep of this many seeds.
     pub fn sweep_config(&self, seed_count: u64) -> Result<SweepConfig, String> {
-        // Check only that there is a first seed. A sweep with a time limit may ask for more seeds than fit into 64 bits.
-        super::seed_range(self.from, seed_count.min(1))?;
+        // Validate only the first seed, because a sweep with a time limit may ask for seeds beyond `u64::MAX`.
+        let validated_seed_count = seed_count.min(1);
+        super::seed_range(self.from, validated_seed_count)?;
         self.variation.check_node_count()?;
         let world = self.variation.world();
         if let Some(kind) = self.only.iter().find(|kind| !kind.is_supported_in(world)) {
@@ -138,14 +139,15 @@ pub fn run(arguments: &Arguments) -> Result<Status, String> {
     print_summary(&summary, &config, started_at.elapsed(), arguments.tables);
     let is_clean = summary.is_clean(config.world);
     if let Some(path) = &arguments.save {
-        let shard = Shard {
+        let shard_result = Shard {
             commit: super::describe_commit(),
+            // The file format calls the configuration `order`.
             order: config,
             is_whole: !has_hit_time_limit.into_inner(),
             took: started_at.elapsed(),
             summary,
         };
-        super::write_text(path, &shard.to_text())?;
+        super::write_text(path, &shard_result.to_text())?;
     }
     Ok(Status::passed_if(is_clean))
 }
@@ -168,7 +170,7 @@ fn progress_bar(seed_count: u64) -> Result<ProgressBar, String> {
     Ok(bar)
 }
 
-/// Prints the result of a sweep. The last five lines are its totals.
+/// Prints the result of a sweep: the tables if requested, the gaps in its coverage, and then its totals.
 pub fn print_summary(summary: &Summary, config: &SweepConfig, elapsed: Duration, with_tables: bool) {
     let Summary { seeds: seed_count, counts: command_counts, violations, .. } = summary;
     if with_tables {
@@ -218,8 +220,7 @@ pub fn print_summary(summary: &Summary, config: &SweepConfig, elapsed: Duration,
 
 fn print_tables(summary: &Summary, world: WorldKind) {
     println!("effects of the faults:");
-    let planned_fault_kinds = &summary.planned;
-    for kind in planned_fault_kinds {
+    for kind in &summary.planned {
         println!("  {:<18} {:>12}", kind.name(), summary.effects.of(*kind));
     }
     println!("coverage marks:");

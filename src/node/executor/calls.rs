@@ -24,7 +24,7 @@ pub(in crate::node) fn apply_effect(
     effect: Effect<'_>,
 ) -> Result<Bytes, CallError> {
     let perform = || match machine.replay() {
-        // The replay of a flight recording returns the recorded answer.
+        // A state machine that replays a flight recording returns the recorded answer to this change.
         Some(replay) => Ok(replay.change()),
         None => effect.perform(context, machine),
     };
@@ -32,9 +32,9 @@ pub(in crate::node) fn apply_effect(
     let answer = result.map_err(|error| CallError::new(error.into_message()))?;
     // For a state on disk, a command returns a database error itself. Other effects cannot, so the database is asked.
     if !matches!(effect, Effect::Command(_))
-        && let Some(stored) = machine.stored()
+        && let Some(stored_state) = machine.stored()
     {
-        stored.handle().check_failure()?;
+        stored_state.handle().check_failure()?;
     }
     Ok(answer)
 }
@@ -108,7 +108,7 @@ pub(in crate::node) fn grows(machine: &dyn StateMachine, command: &[u8]) -> bool
     catch_panic(|| machine.grows(command)).unwrap_or(true)
 }
 
-/// The conditions under which a state is encoded and hashed at a [mark](crate::node::divergence::comparison).
+/// The conditions under which a state is encoded and hashed for the [divergence check](crate::node::divergence::comparison).
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) struct HashOptions {
     /// Active version of the state machine.
@@ -134,9 +134,8 @@ pub(in crate::node) fn hash_state(machine: &dyn StateMachine, hash_options: Hash
     let HashOptions { version, feature_level, bytes_max, encode_if_small, encode_if_size_unknown } =
         hash_options;
     // After a panic, the size is unknown.
-    let is_large = catch_panic(|| machine.is_larger_than(bytes_max)).unwrap_or(None);
-
-    let should_encode = match is_large {
+    let is_too_large = catch_panic(|| machine.is_larger_than(bytes_max)).unwrap_or(None);
+    let should_encode = match is_too_large {
         Some(true) => false,
         Some(false) => encode_if_small,
         None => encode_if_size_unknown,
@@ -149,20 +148,21 @@ pub(in crate::node) fn hash_state(machine: &dyn StateMachine, hash_options: Hash
         Err(error) => return HashOutcome { length: None, hash: Err(error) },
     };
     effort::spend(to_u64(state.len() / ENCODED_BYTES_PER_UNIT));
-    let length = Some(state.len());
     if state.len() > bytes_max {
-        return HashOutcome { length, hash: Ok(None) };
+        return HashOutcome { length: Some(state.len()), hash: Ok(None) };
     }
     // A binary that fixes an unreadable format encodes this state differently, so only a readable state is hashed.
-    let verified = read_back::verify(verifier(machine), version, &state);
-    let hash_of_no_rows = 0;
-    let hash = verified.map(|verified| state_hash::compute(&state, hash_of_no_rows, verified, feature_level));
-    HashOutcome { length, hash }
+    let verification = read_back::verify(verifier(machine), version, &state);
+    // The hash covers only the encoded state, and no rows of a database.
+    let rows_hash = 0;
+    let hash = verification.map(|report| state_hash::compute(&state, rows_hash, report, feature_level));
+    HashOutcome { length: Some(state.len()), hash }
 }
 
 /// The result of [`freeze`]. The error is the message of a panic.
 pub(in crate::node) type FrozenCopy = Result<VerifiableCopy, RestoreError>;
 
+/// Takes an immutable copy of the state, which a background job can encode and verify.
 pub(in crate::node) fn freeze(machine: &dyn StateMachine) -> FrozenCopy {
     // `freeze` may encode the state at once, so its panic is reported as one of the encoding.
     let state = read_back::encode(|| machine.freeze())?;
@@ -193,8 +193,8 @@ pub(in crate::node) fn restore(
     is_initial: bool,
 ) -> Result<(), RestoreFailure> {
     let restore_result = catch_panic(|| machine.restore_as(version, state)).map_err(RestoreFailure::Panic)?;
-    if let Some(stored) = machine.stored() {
-        stored.handle().check_failure().map_err(RestoreFailure::Panic)?;
+    if let Some(stored_state) = machine.stored() {
+        stored_state.handle().check_failure().map_err(RestoreFailure::Panic)?;
     }
     let equals_current_state =
         || read_back::encode(|| machine.snapshot()).is_ok_and(|current_state| current_state == state);

@@ -78,6 +78,7 @@ use crate::node::{Config, Durable, Output, StartError, StartOptions};
 #[derive(Debug)]
 pub struct NodeMachine<S> {
     node: Node<S>,
+    /// Translates between the driver's inputs and outputs, and those of `node`.
     adapter: DriverAdapter,
 }
 
@@ -149,10 +150,9 @@ impl<S: StateMachine> NodeMachine<S> {
     /// The node sends no heartbeat meanwhile, so end the job after a few milliseconds.
     #[must_use]
     pub fn run_local(&mut self, job: NodeJob, mut should_continue: impl FnMut() -> bool) -> NodeInput {
-        // For a local state machine, the job is only a placeholder, and the node holds the work.
-        let needs_own_state_machine = job.uses_state_machine() && self.adapter.has_issued(&job);
-        if needs_own_state_machine && let Some(result) = self.node.core_mut().run_local(&mut should_continue)
-        {
+        // For a local state machine, the job is only a placeholder, and the node that has issued it holds the work.
+        let is_placeholder = job.uses_state_machine() && self.adapter.has_issued(&job);
+        if is_placeholder && let Some(result) = self.node.core_mut().run_local(&mut should_continue) {
             return NodeInput::from_result(job.receipt, Some(result));
         }
         job.run_while(should_continue)
@@ -171,7 +171,7 @@ impl<S: StateMachine> NodeMachine<S> {
 
     /// Leaves the [maintenance](crate::node::Storage::tidy) of the store to the driver, so that the node returns no tasks for it.
     ///
-    /// This is optional. If the thread of the store schedules the maintenance, the node wakes up twice less after an isolated write.
+    /// This is optional. If the thread of the store schedules the maintenance, an isolated write costs the node two fewer wake-ups.
     #[must_use = "the store needs its maintenance"]
     pub fn detach_maintenance(&mut self) -> StoreMaintenance {
         self.adapter.detach_maintenance()
@@ -198,11 +198,11 @@ impl<S: StateMachine> NodeMachine<S> {
     ///
     /// Call this after each [`NodeOutput::Settled`], or never: the node collects timings only after the first call.
     pub fn drain_timings(&mut self, mut report: impl FnMut(RequestTiming)) {
-        let state = &mut self.node.core_mut().state;
-        for newly_waiting_id in state.waiting_queries.take_new_request_ids() {
-            report(RequestTiming::QueryWaits(newly_waiting_id));
+        let parts = &mut self.node.core_mut().state;
+        for request_id in parts.waiting_queries.take_new_request_ids() {
+            report(RequestTiming::QueryWaits(request_id));
         }
-        if let Some(replicas) = &mut state.replica_host.replicas {
+        if let Some(replicas) = &mut parts.replica_host.replicas {
             for arrived_at in replicas.drain_arrivals() {
                 report(RequestTiming::BatchAnswered(arrived_at));
             }
@@ -250,7 +250,8 @@ impl<S: StateMachine> Machine for NodeMachine<S> {
 
     fn handle_timeout(&mut self, now: Instant) {
         let Some(deadline) = self.deadline() else { return };
-        // A clock that has gone back would not reach the deadline, and the node would hang silently. `fire_timers` panics instead.
+        // A clock that has gone back would not reach the deadline, and the node would hang silently. So `fire_timers` is
+        // called, which panics on such a time.
         let has_clock_gone_back = now < self.node.core.cx.now;
         if deadline <= now || has_clock_gone_back {
             self.adapter.fire_timers(self.node.core_mut(), now);

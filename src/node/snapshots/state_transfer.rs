@@ -74,7 +74,7 @@ pub(in crate::node) struct StateTransfer {
     next_round_at: Instant,
     /// The round that is running.
     running_round: Option<RoundKind>,
-    /// Index of the durable snapshot.
+    /// Index of the latest durable snapshot (the *checkpoint*).
     checkpoint_index: LogIndex,
     /// Index that the database had reached at its last check. Queries wait until the node has applied it.
     database_index: LogIndex,
@@ -195,11 +195,12 @@ impl StateTransfer {
 
     /// Ends a round, which is `None` if its job could not run. Returns whether the node has its state again.
     pub(in crate::node) fn end_round(&mut self, cx: &mut Context, round: Option<&Round>) -> bool {
-        let kind = self.running_round.take();
-        if kind != Some(RoundKind::Check) {
+        let round_kind = self.running_round.take();
+        if round_kind != Some(RoundKind::Check) {
             return false;
         }
         let Some(round) = round else { return false };
+        // `head` is the index of the last entry in the database.
         self.database_index = round.report.head;
         if let Some(transfer) = &mut self.transfer
             && let Some((stored_bytes, _rate_limit_delay)) = round.report.stored
@@ -243,7 +244,7 @@ impl StateTransfer {
         transfer.gap = gap;
         let has_request_changed = transfer.request != *request;
         transfer.request = request.clone();
-        // The database installs a complete copy over several rounds.
+        // The database installs a complete copy over several rounds, and may have more of it to install.
         if resources.has_more {
             self.next_round_at = cx.now;
         }
@@ -256,8 +257,9 @@ impl StateTransfer {
             if has_request_changed && transfer.attempts > 0 {
                 self.request_number += 1;
             }
-            let backoff_steps = transfer.attempts.min(ATTEMPTS_BEFORE_LEADER);
-            transfer.next_send_at = Some(cx.now + cx.config.timing.heartbeat_interval * backoff_steps);
+            // The backoff is one heartbeat interval for each attempt, with a cap.
+            let backoff = cx.config.timing.heartbeat_interval * transfer.attempts.min(ATTEMPTS_BEFORE_LEADER);
+            transfer.next_send_at = Some(cx.now + backoff);
             // The leader answers, but offers nothing. Perhaps it cannot read its database.
             if transfer.attempts >= ATTEMPTS_BEFORE_OTHER_VOTER
                 && gap != StateGap::Ahead
@@ -285,7 +287,8 @@ impl StateTransfer {
             transfer.next_send_at = Some(cx.now + cx.config.timing.heartbeat_interval);
             return;
         };
-        if transfer.attempts == 0 {
+        let is_new_request = transfer.attempts == 0;
+        if is_new_request {
             self.request_number += 1;
             transfer.first_sent_at = cx.now;
         }
@@ -296,6 +299,7 @@ impl StateTransfer {
         transfer.next_send_at = Some(cx.now + backoff.after_retries(transfer.attempts));
         transfer.attempts = transfer.attempts.saturating_add(1);
         send(cx, source, StateMessage::Request(self.request_number, transfer.request.clone()));
+        // A database that is ahead of the log becomes usable with a snapshot that has reached its index.
         if transfer.gap == StateGap::Ahead
             && self.database_index > cx.applied
             && let Some(leader) = remote_leader
@@ -343,7 +347,9 @@ impl StateTransfer {
         cx.record_fetch(from);
         let is_repeated_request = self.served_requests.get(&from) == Some(&request_number);
         if is_repeated_request {
-            return send(cx, from, StateMessage::Chunk(request_number, Bytes::new()));
+            let probe = Bytes::new();
+            send(cx, from, StateMessage::Chunk(request_number, probe));
+            return;
         }
         self.reading_requests.insert(from, request_number);
         let chunk_bytes =
@@ -423,7 +429,9 @@ fn send(cx: &mut Context, to: NodeId, message: StateMessage) {
     cx.send_to(to, PeerMessage::StateTransfer(message));
 }
 
-/// Begins a job on the database. The replay of a flight recording has no database, and finds the result among its inputs.
+/// Begins a job on the database. If the work cannot run, the job reports `result_if_not_run`.
+///
+/// The replay of a flight recording has no database, and finds the result among its inputs.
 fn spawn_database_job(
     cx: &mut Context,
     result_if_not_run: JobResult,

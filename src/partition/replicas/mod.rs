@@ -43,6 +43,18 @@
 //! [`NodeEpoch`]. Until the process has registered, it has logs but no replicas. After the registration, each partition that
 //! the metadata assigns to this node starts from its stored log, or from an empty one. Logs of other partitions are deleted.
 //!
+//! # Terms
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | alteration | an ISR change that a leader proposes to the controller (Kafka's `AlterPartition`) |
+//! | chunks | a coarse index of a log's size and age, for retention |
+//! | delivery | a leader's fetch response for one partition |
+//! | exchange | one request of a client for many partitions, whose answers collect in a *mailbox* |
+//! | tombstone | the deduplication state of a producer whose batches were deleted |
+//! | trim | to delete the records before an offset, which advances the log start offset |
+//! | view | the metadata of one partition, with the sessions of its nodes |
+//!
 //! # Source files
 //!
 //! | File | Contents |
@@ -305,9 +317,11 @@ impl Replicas {
     /// Applies a metadata update. `changed_partitions` lists the partitions whose state or whose nodes have changed.
     pub fn observe(&mut self, now: Instant, metadata: &Metadata, changed_partitions: &BTreeSet<PartitionId>) {
         let Some(session) = self.session else { return };
+        // A view includes the session of this node, even if the partition has no replica here.
+        let extra_nodes = [self.own];
         for id in changed_partitions {
             // A partition without a view has been deleted.
-            match View::of(metadata, *id, &[self.own]) {
+            match View::of(metadata, *id, &extra_nodes) {
                 Some(view) => self.apply_view(now, session, *id, view),
                 None => self.remove(*id),
             }
@@ -338,8 +352,9 @@ impl Replicas {
         let tombstone_log = self.stored.remove(&id.tombstones());
         let tombstones = Tombstones::recover(&mut stored, tombstone_log);
         self.last_incarnation += 1;
+        let recovered_state = stored.replica();
         let replica =
-            Replica::start((self.own, session), id, self.settings.replica, stored.replica(), view, now);
+            Replica::start((self.own, session), id, self.settings.replica, recovered_state, view, now);
         self.hosted.insert(id, Hosted::new(replica, self.last_incarnation, stored, tombstones));
         self.apply_effects(id);
     }
@@ -348,9 +363,9 @@ impl Replicas {
     fn remove(&mut self, id: PartitionId) {
         effort::spend(REPLICA_EFFORT);
         let stored = self.stored.remove(&id);
-        let stored_tombstones = self.stored.remove(&id.tombstones());
-        let has_tombstones = stored_tombstones.is_some()
-            || self.hosted.get(&id).is_some_and(|hosted| hosted.tombstones.has_log());
+        let tombstone_log = self.stored.remove(&id.tombstones());
+        let has_tombstones =
+            tombstone_log.is_some() || self.hosted.get(&id).is_some_and(|hosted| hosted.tombstones.has_log());
         if has_tombstones {
             self.queue_tombstone_changes(id, [What::Remove]);
         }
@@ -363,8 +378,8 @@ impl Replicas {
         };
         self.deleted_bytes += hosted.chunks.bytes();
         self.stop_replica(id, &mut hosted);
-        if let Some(timer) = hosted.timer {
-            self.timers.remove(&(timer, id));
+        if let Some(deadline) = hosted.timer {
+            self.timers.remove(&(deadline, id));
         }
         hosted.tail.clear(&mut self.tails);
         let remaining_followers = [];
@@ -394,13 +409,13 @@ impl Replicas {
             match effect {
                 Effect::Append(batch) => {
                     let record_bytes = batch.records.len();
-                    let length = saturating_u32(record_bytes);
+                    let chunk_bytes = saturating_u32(record_bytes);
                     // For retention, an uncommitted batch counts as written just now. A batch that is committed
                     // already can be old, because this follower is catching up, so its timestamp counts.
                     if batch.end() > hosted.replica.high_watermark() {
-                        hosted.chunks.push_uncommitted(batch.first, batch.end(), length, batch.time);
+                        hosted.chunks.push_uncommitted(batch.first, batch.end(), chunk_bytes, batch.time);
                     } else {
-                        hosted.chunks.push(batch.first, batch.end(), length, batch.time);
+                        hosted.chunks.push(batch.first, batch.end(), chunk_bytes, batch.time);
                     }
                     self.newest_timestamp = self.newest_timestamp.max(hosted.chunks.last_timestamp());
                     hosted.producers.note(&batch, hosted.replica.high_watermark());
@@ -420,8 +435,8 @@ impl Replicas {
                     self.deleted_bytes += hosted.chunks.bytes();
                     hosted.restart(&mut self.tails);
                     let no_tombstones = [];
-                    let removal = hosted.tombstones.replace(start, &no_tombstones);
-                    self.queue_tombstone_changes(id, removal);
+                    let tombstone_changes = hosted.tombstones.replace(start, &no_tombstones);
+                    self.queue_tombstone_changes(id, tombstone_changes);
                     self.queue_change(id, What::Restart(start));
                 }
                 Effect::Propose(isr_change) => self.proposals.push(isr_change),
@@ -517,6 +532,7 @@ impl Replicas {
         let mut fetches = SortedMap::new();
         let mut work_done = 0;
         // Queued followers and consumers get half of the work, so that a stream of touched replicas cannot starve them.
+        // The last phase gives the touched replicas any work that is left.
         let phases = [
             SettlePhase { work_limit: work_max / 2, includes_touched: true },
             SettlePhase { work_limit: work_max, includes_touched: false },
@@ -572,7 +588,10 @@ impl Replicas {
 
     /// Takes the next touched replica, round-robin by partition ID, so that frequently touched replicas cannot starve others.
     fn pop_touched(&mut self) -> Option<PartitionId> {
-        let start_bound = self.last_settled.map_or(Bound::Unbounded, Bound::Excluded);
+        let start_bound = match self.last_settled {
+            Some(previous_id) => Bound::Excluded(previous_id),
+            None => Bound::Unbounded,
+        };
         let next_higher_id = self.touched.range((start_bound, Bound::Unbounded)).next();
         self.last_settled = next_higher_id.or_else(|| self.touched.first()).copied();
         let id = self.last_settled?;
@@ -631,7 +650,7 @@ impl Replicas {
             retries_within: self.settings.retries_within,
             committed: replica.high_watermark(),
         };
-        // `begin` only computes where the log should begin. It changes nothing.
+        // `begin` only computes the offset at which the log should begin. It is `None` if nothing can be deleted.
         let Some(first_retained) = chunks.begin(&retention_inputs) else { return };
         let old_log_start = replica.log().start;
         let new_log_start = replica.trim(first_retained);

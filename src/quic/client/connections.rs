@@ -45,7 +45,7 @@ pub(super) struct Connections {
     pub(super) cluster_name: ClusterName,
     /// What a dial knows about the cluster: its lineage, and the listening address of the node on this host.
     pub(super) expectations: Mutex<Expectations>,
-    /// The connection to each address, behind a lock that a dial holds.
+    /// The *slot* of each address: its connection, behind an async lock that a dial holds.
     slots: Mutex<SortedMap<PeerName, Arc<ConnectionSlot>>>,
     /// The last dial of each address, if it has failed. This copy can be read while another dial holds the slot's lock.
     failed_dials: Arc<Mutex<SortedMap<PeerName, FailedDial>>>,
@@ -127,7 +127,7 @@ impl Connections {
         if is_certificate_unchanged() {
             self.reloader.reload_now().await;
         }
-        // The reload may have found no new certificate.
+        // Without a new certificate, a retry is of no use, and the caller reports the refusal.
         if is_certificate_unchanged() {
             return Ok(());
         }
@@ -163,8 +163,11 @@ impl Connections {
         let requested_at = Instant::now();
         let generation = self.certificate_generation.get();
         let not_connected_failure = |_elapsed| Failure::NotSent(self.not_connected_reason(address));
-        let failed_dial =
-            timeout_at(connect_deadline, slot.lock()).await.map_err(not_connected_failure)?.failed_dial();
+        let failed_dial = {
+            let node_connection =
+                timeout_at(connect_deadline, slot.lock()).await.map_err(not_connected_failure)?;
+            node_connection.failed_dial()
+        };
         if let Some(failed_dial) = failed_dial
             && let Some(refusal) = failed_dial.refusal(generation, requested_at)
         {
@@ -225,12 +228,12 @@ impl Connections {
         let slots = lock(&self.slots);
         let node_connection = slots.get(address)?.try_lock().ok()?;
         let stream = match stream_kind {
-            StreamKind::Requests => node_connection.main_stream.as_ref(),
+            StreamKind::Requests => node_connection.main_stream.as_ref()?,
             // A long poll takes the slow path, which picks the least loaded of several streams.
-            StreamKind::LongPolls => None,
-            StreamKind::Exchanges(direction) => node_connection.exchange_streams.get(&direction),
+            StreamKind::LongPolls => return None,
+            StreamKind::Exchanges(direction) => node_connection.exchange_streams.get(&direction)?,
         };
-        stream.filter(|stream| stream.is_open()).cloned()
+        if stream.is_open() { Some(stream.clone()) } else { None }
     }
 
     /// Stops using the connections to former members, and those on which another node has answered at a member's address.
@@ -275,10 +278,10 @@ impl Connections {
         stream_kind: StreamKind,
     ) -> Result<RequestStream, Failure> {
         let mut node_connection = slot.lock_owned().await;
-        if let Some(request_stream) = node_connection.main_stream.clone()
-            && request_stream.is_open()
+        if let Some(main_stream) = node_connection.main_stream.clone()
+            && main_stream.is_open()
         {
-            return node_connection.stream_for(stream_kind, request_stream).await;
+            return node_connection.stream_for(stream_kind, main_stream).await;
         }
         // If a dial with the current certificate has failed while this caller waited, the caller shares its error.
         if let Some(failed_dial) = node_connection.failed_dial()
@@ -302,12 +305,13 @@ impl Connections {
                 lock(&failed_dials).remove(&address);
             }
         };
-        // The node may have refused the connection since its last dial has succeeded.
+        // Even after a successful dial, the node may have refused the connection later. That counts as a failed dial.
         update_failed_dials(&node_connection);
         let dial_task = tokio::spawn(async move {
             let dial_result = dialer.dial(&mut node_connection).await;
             update_failed_dials(&node_connection);
-            node_connection.stream_for(stream_kind, dial_result?).await
+            let main_stream = dial_result?;
+            node_connection.stream_for(stream_kind, main_stream).await
         });
         dial_task.await.map_err(|join_error| Failure::NotSent(join_error.to_string()))?
     }

@@ -23,8 +23,9 @@
 //! branches of the log.
 //!
 //! A *founding record* is a file that allows a node to bootstrap a cluster, so a node that has lost its disk cannot do so
-//! again. The *pure world* drives sans-IO nodes, and the *turmoil world* runs them over QUIC. Times are in milliseconds from
-//! the start of the run.
+//! again. The *pure world* drives sans-IO nodes, and the *turmoil world* runs them over QUIC. The [`Shape`] holds the
+//! parameters of a run, and a [`Window`] is a fault with its start and end. Times are in milliseconds from the start of the
+//! run. `rng.between` excludes its upper bound.
 
 use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::Stream;
@@ -55,7 +56,7 @@ const WRONG_CLOCK_MS_MAX: u64 = 3500;
 /// Largest error of a wall clock, in seconds.
 const WALL_CLOCK_ERROR_SECONDS_MAX: u64 = 250_000_000;
 
-/// Adds one operation, and changes the shape if the operation needs another one.
+/// Adds one operation, and adapts the shape to its needs.
 ///
 /// `variant_number` selects the operation. It is a number below [`VARIANT_COUNT`] that the seed determines.
 #[expect(clippy::wildcard_enum_match_arm, reason = "only the reassignments are left")]
@@ -70,11 +71,11 @@ pub fn add_operation(
     let is_possible = |kind: &FaultKind| {
         (FaultKind::Recovery..=FaultKind::WallClock).contains(kind) && kind.is_supported_in(world)
     };
-    // A loss of data concerns every feature, so these two get twice as many runs.
-    let data_losses = [FaultKind::Recovery, FaultKind::Restore];
+    // A loss of data concerns every feature, so these two are listed twice, and get twice as many runs.
+    let double_weight_kinds = [FaultKind::Recovery, FaultKind::Restore];
     let kinds: Vec<FaultKind> =
-        FaultKind::ALL.iter().copied().chain(data_losses).filter(is_possible).collect();
-    // Each entry of the list gets an equal share of the variants.
+        FaultKind::ALL.iter().copied().chain(double_weight_kinds).filter(is_possible).collect();
+    // Each entry of the list gets an equal share of the variant numbers.
     let kind_index = to_usize(variant_number * to_u64(kinds.len()) / VARIANT_COUNT);
     let Some(kind) = kinds.get(kind_index) else { return };
     let mut plan = Plan::new(rng, shape, faults);
@@ -149,7 +150,7 @@ impl<'a> Plan<'a> {
 
     /// Removes the faults that damage, remove or demote a node, for an operation that needs all nodes.
     ///
-    /// Also removes the *lasting* faults, which begin after the others have ended.
+    /// Also removes the *lasting* faults, which begin after the fault phase has ended at `faults_until`.
     pub(super) fn remove_node_losses(&mut self) {
         let faults_end_ms = self.shape.faults_until;
         self.faults.retain(|window| {
@@ -182,7 +183,7 @@ impl<'a> Plan<'a> {
         self.faults.retain(|window| window.ends < start_ms);
     }
 
-    /// Lets `survivor` restart alone at `restart_ms`, and adds up to two new nodes (`successors`) that join it.
+    /// Lets `survivor` restart alone at `restart_ms` (`goes_on_at`), and adds up to two new nodes (`successors`) that join it.
     fn add_survivor_and_joiners(&mut self, survivor: u64, restart_ms: u64) {
         let joiner_count = self.rng.below(3).min(NODES_MAX - self.shape.nodes);
         self.shape.nodes += joiner_count;
@@ -246,32 +247,35 @@ impl<'a> Plan<'a> {
     }
 
     /// Gives the initial member a founding record, and adds `fault` at any time. In two of three cases, the other nodes
-    /// cannot answer it for a while: it is cut off, or they are paused.
+    /// cannot answer it for a while.
     fn lose_disk_with_founding_record(&mut self, fault: Fault) {
         self.shape.has_founding_record = true;
         let start_ms = self.rng.between(1, self.shape.faults_until * 3 / 5);
         let end_ms = self.shape.faults_until - 1;
         let silence_end_ms = start_ms + self.rng.between(500, 4000);
         match self.rng.below(3) {
+            // The initial member is cut off.
             0 => self.add(start_ms, silence_end_ms, Fault::Partition { island: vec![INITIAL_MEMBER] }),
+            // All other nodes are paused.
             1 => {
                 for node in INITIAL_MEMBER + 1..=self.shape.nodes {
                     self.add(start_ms, silence_end_ms, Fault::Pause { node });
                 }
             }
+            // The other nodes can answer.
             _ => {}
         }
         self.add(start_ms, end_ms, fault);
     }
 
-    /// Delays the initial member's last packets before `end_ms`. That inflates its peers' round-trip estimates, and
-    /// with them QUIC's timeouts.
-    fn stall_initial_member(&mut self, end_ms: u64) {
-        self.remove_faults_in(end_ms - 2400, end_ms);
-        for to in INITIAL_MEMBER + 1..=self.shape.nodes {
-            self.add(end_ms - 1400, end_ms, Fault::Clog { from: INITIAL_MEMBER, to });
+    /// Delays the initial member's last packets before it loses its disk, by clogging its links and pausing it. That
+    /// inflates its peers' round-trip estimates, and with them QUIC's timeouts.
+    fn stall_initial_member(&mut self, disk_loss_ms: u64) {
+        self.remove_faults_in(disk_loss_ms - 2400, disk_loss_ms);
+        for peer in INITIAL_MEMBER + 1..=self.shape.nodes {
+            self.add(disk_loss_ms - 1400, disk_loss_ms, Fault::Clog { from: INITIAL_MEMBER, to: peer });
         }
-        self.add(end_ms - 800, end_ms, Fault::Pause { node: INITIAL_MEMBER });
+        self.add(disk_loss_ms - 800, disk_loss_ms, Fault::Pause { node: INITIAL_MEMBER });
     }
 
     fn add_split_brain(&mut self) {
@@ -336,10 +340,10 @@ impl<'a> Plan<'a> {
         self.add(start_ms, end_ms, Fault::Clone { node });
     }
 
-    /// Ensures that the nodes have partitions.
+    /// Ensures that the cluster has topics with replicated partitions.
     pub(super) fn ensure_partitions(&mut self) {
         if !self.shape.has_partitions() {
-            // A nonzero heartbeat interval switches partitions on.
+            // A nonzero heartbeat interval switches partitions on. It is longer with the defaults of production.
             self.shape.beat_interval = if self.shape.has_defaults { 1000 } else { 100 };
         }
     }
@@ -350,7 +354,7 @@ impl<'a> Plan<'a> {
         self.ensure_partitions();
         self.faults
             .retain(|window| !matches!(window.fault.kind(), FaultKind::ClockJump | FaultKind::ClockDrift));
-        // A node trusts its wall clock only after its second reading, at about 10 s. The first fault falls on either side.
+        // A node trusts its wall clock only after its second reading, at about 10 s. The first fault may begin before that.
         let mut start_ms = self.rng.between(6000, 14_000);
         while start_ms + WRONG_CLOCK_MS_MAX < self.shape.faults_until {
             let end_ms = start_ms + self.rng.between(200, WRONG_CLOCK_MS_MAX);

@@ -13,7 +13,8 @@
 //! * *Dissemination.* A rumor with fanout f reaches all members in `O(log n)` rounds (SWIM §4.1).
 //! * *False suspicions* with independent loss p and k helpers: `(1 - (1-p)²)(1 - (1-p)⁴)^k` per probe.
 //!
-//! A protocol period lasts one second here, so seconds and periods are interchangeable.
+//! A protocol period lasts one second here, so seconds and periods are interchangeable. A *slot* is the index of a member in
+//! the [`World`]. The `size` of a member is the number of members that it considers alive or suspect, including itself.
 
 use core::time::Duration;
 
@@ -142,10 +143,7 @@ pub(super) fn agrees_without_suspects(world: &World) -> bool {
 /// Checks that no running member considers the member in `slot` alive or suspect.
 #[must_use]
 pub fn is_dead_to_all(world: &World, slot: usize) -> bool {
-    world.running().all(|(_, swim)| {
-        let state = swim.member(id_of(slot)).map(|member| member.state);
-        state.is_none_or(|state| !state.is_live())
-    })
+    world.running().all(|(_, swim)| swim.member(id_of(slot)).is_none_or(|member| !member.state.is_live()))
 }
 
 /// Measures how quickly `crash_count` crashes are detected. A hundredth of the members crashes at a time.
@@ -161,7 +159,7 @@ pub fn detection(member_count: usize, crash_count: usize, seed: u64) -> Vec<Comp
         let run_seed = seed.wrapping_mul(1_000_003).wrapping_add(run_number);
         let mut world = World::new(Setting::new(member_count, run_seed));
         run_number += 1;
-        // The crashes happen at different points of the protocol period.
+        // The stride of 37 ms scatters the crashes over the protocol period.
         world.run_for(WARM_UP + Duration::from_millis(run_number * 37 % 1000));
         // The stride of 97 scatters the victims over the slots.
         let victims: Vec<usize> = (0..crashes_per_run).map(|index| (index * 97 + 1) % member_count).collect();
@@ -266,13 +264,15 @@ pub fn dissemination(member_count: usize, repetition_count: u64, seed: u64) -> C
     for repetition in 0..repetition_count {
         // The stride of 13 scatters the changing members over the slots.
         let slot = to_usize(repetition * 13) % member_count;
-        world.send_input(slot, Input::Describe(repetition.to_le_bytes().to_vec()));
+        let new_metadata = repetition.to_le_bytes().to_vec();
+        world.send_input(slot, Input::Describe(new_metadata));
         world.run_for(Duration::from_millis(1));
-        let epoch = world.swim(slot).expect("it runs").record().epoch;
+        // The change raises the epoch of the member's record, which is the incarnation number of SWIM.
+        let new_epoch = world.swim(slot).expect("it runs").record().epoch;
         let informed_count_min = member_count - member_count / 10_000;
         let has_spread = |world: &World| {
             let informed_members = world.running().filter(|(_, swim)| {
-                swim.member(id_of(slot)).is_some_and(|member| member.record.epoch == epoch)
+                swim.member(id_of(slot)).is_some_and(|member| member.record.epoch == new_epoch)
             });
             informed_members.count() >= informed_count_min
         };
@@ -315,7 +315,10 @@ pub fn merge(member_count: usize, partition_seconds: u64, seed: u64) -> Vec<Comp
     world.heal_partition();
     world.event_filter = is_death;
     // The first member stands for all: it considers this many members dead when the partition heals.
-    let declared_dead_count = world.running().next().map_or(0, |(_, swim)| member_count - swim.size());
+    let declared_dead_count = match world.running().next() {
+        Some((_, first_member)) => member_count - first_member.size(),
+        None => 0,
+    };
     let datagrams_before = world.datagram_count;
     let limit_seconds = if member_count <= 100 {
         5
@@ -347,11 +350,12 @@ pub fn join(member_count: usize, seed: u64) -> Vec<Comparison> {
     let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(WARM_UP);
     let joiner_slot = world.join();
+    // The joiner counts itself in addition to the `member_count` others.
     let knows_all = |world: &World| world.swim(joiner_slot).is_some_and(|swim| swim.size() > member_count);
     let time_to_know_all = world.run_until_done(CHECK_INTERVAL, Duration::from_secs(60), knows_all);
     let time_to_agree = world.run_until_done(CHECK_INTERVAL, Duration::from_secs(60), agrees_on_membership);
     let total_time =
-        time_to_know_all.zip(time_to_agree).map(|(first_phase, second_phase)| first_phase + second_phase);
+        time_to_know_all.zip(time_to_agree).map(|(to_know_all, to_agree)| to_know_all + to_agree);
     let limit_seconds = if member_count <= 1000 { 3.0 } else { 10.0 };
     vec![
         Comparison::within_seconds("a newcomer knows all", limit_seconds, time_to_know_all),
@@ -374,9 +378,10 @@ pub fn false_deaths(member_count: usize, loss_percent: u64, member_hours: u64, s
     Comparison::at_most(&name, rate_max, NO_UNIT, Some(to_f64(death_count) / to_f64(member_hours)))
 }
 
-/// Measures the share of probes that fail although their target is healthy, without the probe over a stream.
+/// Measures the share of probes that fail although their target is healthy.
 #[must_use]
 pub fn false_suspicions(loss_percent: u64, failed_probes_min: u64, seed: u64) -> Comparison {
+    // The formula covers neither the fallback ping over a stream, nor Lifeguard's local health awareness.
     let caution = Caution { stream_ping: false, awareness: false, ..Caution::ALL };
     let setting = Setting { loss_ppm: loss_percent * PPM_PER_PERCENT, caution, ..Setting::new(100, seed) };
     let delivery_probability = 1.0 - to_f64(loss_percent) / 100.0;
@@ -392,6 +397,7 @@ pub fn false_suspicions(loss_percent: u64, failed_probes_min: u64, seed: u64) ->
     let failed_probe_count = sum_over_members(&world, |stats| stats.probes_failed);
     let measured_share = to_f64(failed_probe_count) / to_f64(sum_over_members(&world, |stats| stats.probes));
     let tolerance = 0.1;
+    // The shares are reported per thousand probes.
     Comparison::close_to(
         &format!("probes that fail at {loss_percent} % loss, a thousand"),
         expected_share * 1e3,
@@ -412,7 +418,8 @@ pub fn pause(member_count: usize, repetition_count: u64, seed: u64) -> Compariso
         let paused_slot = 0;
         world.pause(paused_slot, Duration::from_secs(30));
         world.run_for(Duration::from_secs(90));
-        death_count += to_u64(world.deaths(paused_slot + 1..).count());
+        let healthy_slots = paused_slot + 1..;
+        death_count += to_u64(world.deaths(healthy_slots).count());
     }
     let name =
         format!("healthy members declared dead by one that was stopped for 30 s, {repetition_count} runs");
@@ -444,7 +451,7 @@ fn false_deaths_with_slow_members(caution: Caution, seed: u64) -> u64 {
             world.event_filter = is_death;
             let mut elapsed_ms = 0;
             while elapsed_ms < 120_000 {
-                // The slow members run only for a moment between pauses: long enough to send their claims and to
+                // The slow members run only for a moment between pauses: long enough to accuse others and to
                 // receive a few messages.
                 let events_per_resume_max = 2;
                 for slot in 0..slow_count {
@@ -453,7 +460,8 @@ fn false_deaths_with_slow_members(caution: Caution, seed: u64) -> u64 {
                 world.run_for(Duration::from_millis(pause_ms + 1));
                 elapsed_ms += pause_ms + 1;
             }
-            death_count += to_u64(world.deaths(slow_count..).count());
+            let healthy_slots = slow_count..;
+            death_count += to_u64(world.deaths(healthy_slots).count());
         }
     }
     death_count
@@ -489,10 +497,12 @@ pub fn churn(member_count: usize, minutes: u64, seed: u64) -> Vec<Comparison> {
     for slot in restarts_by_second.into_values().flatten() {
         world.restart(slot);
     }
-    let elapsed = world.run_until_done(Duration::from_millis(500), Duration::from_secs(300), |world| {
+    let all_agree = |world: &World| {
         world.running().all(|(_, swim)| {
-            swim.members().filter(|member| member.state == State::Alive).count() == world.running().count()
+            let alive_count = swim.members().filter(|member| member.state == State::Alive).count();
+            alive_count == world.running().count()
         })
-    });
+    };
+    let elapsed = world.run_until_done(Duration::from_millis(500), Duration::from_secs(300), all_agree);
     vec![Comparison::within_seconds("all agree after churn of 5 % a minute", 300.0, elapsed)]
 }

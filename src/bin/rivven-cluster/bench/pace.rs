@@ -1,7 +1,8 @@
 //! Decides when the callers send: in a closed loop, or at a fixed rate.
 //!
-//! A closed loop sends nothing while the cluster stalls, so its percentiles omit most of a stall (coordinated omission). At a
-//! fixed rate, each request has an intended time, and its latency counts from then, even if no caller was free to send it.
+//! A *caller* is a task that has one request in flight at a time. A closed loop sends nothing while the cluster stalls, so its
+//! percentiles omit most of a stall (coordinated omission). At a fixed rate, each request has an intended time, and its latency
+//! counts from then, even if no caller was free to send it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -63,15 +64,19 @@ impl Pacer {
     /// Returns the time from which the latency of that request counts, or `None` at the end of the run.
     pub async fn wait_to_send(&self, idle_since: Instant) -> Result<Option<Instant>, Failure> {
         match self.pacing {
-            Pacing::Timed(duration) => Ok((idle_since < self.started_at + duration).then_some(idle_since)),
+            Pacing::Timed(duration) => {
+                let run_ends_at = self.started_at + duration;
+                Ok(if idle_since < run_ends_at { Some(idle_since) } else { None })
+            }
             Pacing::TimedWithPauses { duration, pause } => {
                 let run_ends_at = self.started_at + duration;
                 let pause_ends_at = idle_since + pause;
                 sleep_until(pause_ends_at.min(run_ends_at)).await;
-                Ok((pause_ends_at < run_ends_at).then(Instant::now))
+                Ok(if pause_ends_at < run_ends_at { Some(Instant::now()) } else { None })
             }
             Pacing::RequestCount(request_count) => {
-                Ok((self.take_request_index() < request_count).then_some(idle_since))
+                let request_index = self.take_request_index();
+                Ok(if request_index < request_count { Some(idle_since) } else { None })
             }
             Pacing::FixedRate { per_second, seconds } => {
                 // The semaphore is closed once all requests are due, so after an error there is nothing to wait for.
@@ -79,7 +84,8 @@ impl Pacer {
                     permit.forget();
                 }
                 let request_index = self.take_request_index();
-                if request_index >= seconds * u64::from(per_second) {
+                let request_count = seconds * u64::from(per_second);
+                if request_index >= request_count {
                     return Ok(None);
                 }
                 let intended_at = self.intended_send_time(request_index, per_second);

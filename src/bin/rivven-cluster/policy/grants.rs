@@ -78,7 +78,8 @@ fn describe_likely_mistake(grants: &[Grant]) -> Option<String> {
     // These grants differ only in their resource. `pattern` is a prefix, or a whole name if `is_exact`.
     let Grant { resource, prefix: pattern, is_exact, .. } = grants.first()?;
     // The note repeats the argument as the user has written it.
-    let kind = if grants.len() > 1 {
+    let is_for_all_kinds = grants.len() > 1;
+    let kind = if is_for_all_kinds {
         "all".to_owned()
     } else if *resource == Resource::Produce {
         Resource::Topic.to_string()
@@ -88,7 +89,7 @@ fn describe_likely_mistake(grants: &[Grant]) -> Option<String> {
     let separator = if *is_exact { '=' } else { ':' };
     let applies_to_topics =
         grants.iter().any(|grant| matches!(grant.resource, Resource::Topic | Resource::Produce));
-    let is_quote = |character: char| "\"'“”‘’".contains(character);
+
     let is_valid_in_topic = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     let problem = if pattern.is_empty() && *is_exact {
         "matches only the empty name; is a variable unset?"
@@ -100,8 +101,7 @@ fn describe_likely_mistake(grants: &[Grant]) -> Option<String> {
         "probably matches nothing: `*` is an ordinary character, and a prefix needs no wildcard"
     } else if pattern.trim() != pattern || pattern.contains(is_invisible) {
         "has white space at an end or an invisible character, and probably matches nothing"
-    } else if pattern.starts_with(is_quote) || pattern.starts_with(['$', '=', ':']) || pattern.contains("${")
-    {
+    } else if has_stray_syntax(pattern) {
         "has a stray quote, separator or variable, and probably matches nothing"
     } else if applies_to_topics && !pattern.bytes().all(is_valid_in_topic) {
         "can match no topic, because their names have only letters, digits, '.', '_' and '-'"
@@ -118,6 +118,12 @@ fn looks_like_list(pattern: &str) -> bool {
     let is_grant = |word: &str| parse_argument(Access::Read, word).is_ok();
     let mut further_words = pattern.split(' ').skip(1);
     pattern.contains(',') || further_words.any(is_grant)
+}
+
+/// Returns whether a pattern begins with a quote or a separator, or has a shell variable that was not expanded.
+fn has_stray_syntax(pattern: &str) -> bool {
+    let is_quote = |character: char| "\"'“”‘’".contains(character);
+    pattern.starts_with(is_quote) || pattern.starts_with(['$', '=', ':']) || pattern.contains("${")
 }
 
 fn is_invisible(character: char) -> bool {

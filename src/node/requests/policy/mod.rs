@@ -24,18 +24,20 @@ pub(in crate::node) struct LoggedPolicy {
     pub(in crate::node) policy: Policy,
     /// A number that grows whenever the applied policy changes.
     pub(in crate::node) revision: u64,
-    /// Changes that are not applied yet.
+    /// Changes of the policy that are not applied yet, by the index of their entries.
     pub(in crate::node) pending: SortedMap<LogIndex, Change>,
     /// Indexes of the unapplied entries that this node has appended to end sessions for an operator.
     pub(in crate::node) terminations: BTreeSet<LogIndex>,
-    /// Upper bound on the index of the last entry that activates a version of the state machine.
+    /// Upper bound on the index of the last entry that activates a version of the state machine. The permission checks use it
+    /// to detect a version that is not applied yet.
     pub(in crate::node) last_activation_index: LogIndex,
     /// Whether the log has had an entry that needs access control. If so, the feature level of access control is committed.
     pub(in crate::node) is_in_use: bool,
-    /// The sender of the requests that follow, as the driver has last announced it.
+    /// The authenticated sender of the next requests. The driver announces it before it passes them to the node.
     pub(in crate::node) sender: Option<Arc<Sender>>,
     /// Key of the hash that keeps the exchange sessions of callers apart: see [`internal_exchange_session`](super::permissions::internal_exchange_session).
     pub(in crate::node) secret: u64,
+    /// The names and certificates of recent callers, to warn an operator of a typo.
     pub(in crate::node) seen: SeenCallers,
 }
 
@@ -45,15 +47,14 @@ impl LoggedPolicy {
         for entry in entries {
             let Some(command) = entry.command() else { continue };
             let index = entry.at.index;
-            let records_caller = CallerInfo::is_prefix_of(command);
-            if records_caller {
+            // Only access control puts the caller's identity in front of a command.
+            if CallerInfo::is_prefix_of(command) {
                 self.is_in_use = true;
             }
             let control_entry = ControlEntry::read(command);
             if let Some(ControlEntry::Access(change)) = control_entry {
                 self.record_change(index, *change);
-            } else if let Some(ControlEntry::InForce(_)) = control_entry {
-                // The entry activates a version of the state machine.
+            } else if let Some(ControlEntry::InForce(_activated_version)) = control_entry {
                 self.last_activation_index = self.last_activation_index.max(index);
             }
         }
@@ -123,7 +124,7 @@ impl LoggedPolicy {
             Some(announced_sender) if announced_sender.principal.role() == role => {
                 Arc::clone(announced_sender)
             }
-            Some(_) | None => Arc::new(role.into()),
+            Some(_) | None => Arc::new(Sender::from(role)),
         }
     }
 }

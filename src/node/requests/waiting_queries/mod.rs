@@ -30,7 +30,8 @@ use crate::node::{Limits, Rejection};
 
 /// Maximum number of queries that wait or are released. Further ones are answered at once.
 const WAITING_MAX: usize = 65_536;
-/// Maximum number of released queries that are repeated in one turn. A single change can release all.
+/// Maximum number of released queries that are repeated in one *turn*, the node's work for one input or timeout. A single
+/// change can release all queries.
 const REPEATED_PER_TURN_MAX: usize = 1000;
 /// Maximum time for which a query waits. Its answer then tells the client how far it has seen all changes.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -38,13 +39,13 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 /// The queries that wait for a change, or for their turn after one.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct WaitingQueries {
-    /// The queries that wait for a change, by query number. Lower numbers have earlier deadlines.
+    /// The queries that wait for a change, by a sequence number. Lower numbers have earlier deadlines.
     waiting: SharedMap<u64, WaitingQuery>,
-    /// Index of `waiting`: the set of pairs of prefix and query number.
+    /// Index of `waiting`: the set of pairs of prefix and sequence number.
     by_prefix: SharedMap<(Prefix, u64), ()>,
     /// Number of waiting queries for each length of a prefix.
     count_by_prefix_length: SortedMap<usize, usize>,
-    /// The queries that wait to be repeated, by a new number that gives the order of their release.
+    /// The queries that wait to be repeated, by a new sequence number that gives the order of their release.
     released: SharedMap<u64, (RequestId, Query)>,
     /// Size of the queries in `waiting` and `released`.
     query_bytes: usize,
@@ -65,6 +66,7 @@ struct WaitingQuery {
     expires_at: Instant,
 }
 
+/// A key prefix. It is user data, so a flight recording serializes it like a query.
 #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 struct Prefix(#[serde(serialize_with = "payload::plain")] Bytes);
 
@@ -130,7 +132,9 @@ impl WaitingQueries {
 
     /// Takes the next released query, unless this turn has reached its limit.
     pub(in crate::node) fn take_released(&mut self) -> Option<(RequestId, Query)> {
-        if self.repeated_in_turn >= Knob::WatchesPerStep.or(REPEATED_PER_TURN_MAX) {
+        // The simulator can lower the limit.
+        let repeated_max = Knob::WatchesPerStep.or(REPEATED_PER_TURN_MAX);
+        if self.repeated_in_turn >= repeated_max {
             return None;
         }
         let (&first_number, _) = self.released.iter().next()?;
@@ -150,9 +154,9 @@ impl WaitingQueries {
     }
 
     fn remove(&mut self, number: u64) -> Option<WaitingQuery> {
-        let waiting = self.waiting.remove(&number)?;
-        self.by_prefix.remove(&(waiting.prefix.clone(), number));
-        let Prefix(prefix_bytes) = &waiting.prefix;
+        let removed = self.waiting.remove(&number)?;
+        self.by_prefix.remove(&(removed.prefix.clone(), number));
+        let Prefix(prefix_bytes) = &removed.prefix;
         let length = prefix_bytes.len();
         let count = self
             .count_by_prefix_length
@@ -162,7 +166,7 @@ impl WaitingQueries {
         if *count == 0 {
             self.count_by_prefix_length.remove(&length);
         }
-        Some(waiting)
+        Some(removed)
     }
 
     fn allocate_number(&mut self) -> u64 {
@@ -172,8 +176,8 @@ impl WaitingQueries {
 }
 
 impl Part for WaitingQueries {
-    /// Returns the time at which the next wait expires. The node itself schedules the released queries, because it depends on
-    /// other parts when they can run.
+    /// Returns the time at which the next wait expires. The node itself schedules the released queries, because other parts
+    /// determine when they can run.
     fn deadline(&self, _: &Context) -> Option<Instant> {
         if self.waiting.is_empty() {
             return None;

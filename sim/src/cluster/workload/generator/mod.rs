@@ -1,7 +1,8 @@
 //! The generator of calls: draws from the API of clients and operators, with their options and in any order.
 //!
-//! Each call is about a [`Subject`], and the [`Role`] of a program is only a set of weights for the subjects. While faults
-//! occur, programs also abandon calls, and replace their clients.
+//! A *program* is a simulated client task, and its [`Actor`] is its access to the clock and to random numbers. Each call is
+//! about a [`Subject`], and the [`Role`] of a program is only a set of weights for the subjects. While faults occur, programs
+//! also abandon calls, and replace their clients.
 //!
 //! A result becomes a [claim](Actor::claim), which the checkers compare with a model of the committed log:
 //!
@@ -46,9 +47,9 @@ const FIRST_TRANSACTION_AT_MS: u64 = 3000;
 pub(super) enum Role {
     /// An operator who keeps changing topics and their placement.
     Administrator,
-    /// A reader of records, in the process of the producers.
+    /// A reader of records, which shares this manager with the producers.
     Consumer(Arc<PartitionManager>),
-    /// A client of the ledger.
+    /// A client of the ledger, the simulator's typed state machine.
     LedgerClient,
     /// A client or an operator with a random subset of all subjects.
     Explorer {
@@ -69,6 +70,7 @@ enum Subject {
     Nodes,
     Tokens,
     Access,
+    /// Requests that are invalid or not permitted.
     Mistakes,
 }
 
@@ -92,8 +94,9 @@ impl Role {
         let shape = actor.shape();
         let has_topics = shape.has_partitions();
         let has_keys = is_built_in && shape.uses_transactions();
-        let has_ledger = is_built_in && shape.program != Program::Map;
-        // The nodes that join after a recovery have IDs that an operator has chosen, which rules out join tokens.
+        let is_key_value_store_only = shape.program == Program::Map;
+        let has_ledger = is_built_in && !is_key_value_store_only;
+        // The `successors`, which join after a recovery, have IDs that an operator has chosen, which rules out join tokens.
         let allows_tokens = shape.successors == 0;
         let candidates = [
             (Subject::TopicReads, has_topics),
@@ -111,8 +114,9 @@ impl Role {
                 subjects.extend(core::iter::repeat_n(subject, weight));
             }
         }
-        if shape.blunders {
-            // Half of all calls are mistakes.
+        let makes_mistakes = shape.blunders;
+        if makes_mistakes {
+            // Doubling the list turns half of all calls into mistakes.
             subjects.resize(subjects.len() * 2, Subject::Mistakes);
         }
         subjects
@@ -168,7 +172,7 @@ async fn call(subject: Subject, caller: &mut Caller, consumers: &mut Consumers) 
     if !actor.is_active(traffic) {
         return;
     }
-    // A call that ends early needs no handling.
+    // `None` means that the call was skipped or has ended early, which needs no handling.
     _ = match subject {
         Subject::Groups | Subject::Keys if actor.now_ms() < FIRST_TRANSACTION_AT_MS => None,
         Subject::Mistakes if actor.phase() > Phase::Faults => None,

@@ -1,4 +1,6 @@
-//! The disk as the store of a running node. A write is durable only after [`NodeDisk::settle`], so a crash can tear it.
+//! The disk as the store of a running node. A write becomes durable in a separate step, so a crash before that can tear it.
+//!
+//! The store is either a model in memory, or a production store on a simulated medium.
 
 use rivven_cluster::node::{Durable, NodeInput, SnapshotSaver, Storage, StorageError, StoreTask, WriteBatch};
 use rivven_cluster::partition::log::Read;
@@ -19,7 +21,7 @@ impl NodeDisk {
         }
     }
 
-    /// Runs a task other than a write.
+    /// Runs a task other than a write, after any deferred write, and returns its result.
     pub(in crate::cluster::world) fn run(&mut self, task: StoreTask) -> NodeInput {
         self.run_deferred_write();
         task.run(self)
@@ -68,7 +70,7 @@ impl NodeDisk {
         self.last_upkeep.take()
     }
 
-    /// Checks for an active fault. Upkeep is declined then, so that it does not use up a fault that is meant for a write.
+    /// Checks for a fault that fails an operation or misdirects a write.
     pub(super) fn has_faults(&self) -> bool {
         let faults = self.disk_faults();
         faults.causes_errors() || faults.misdirects_by.is_some()
@@ -79,7 +81,9 @@ impl NodeDisk {
         &mut self,
         change: impl FnOnce(&mut NodeDisk) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
-        self.was_changed_after_failure |= self.has_failed;
+        if self.has_failed {
+            self.was_changed_after_failure = true;
+        }
         let result = change(self);
         if result.is_err() {
             self.has_failed = true;
@@ -121,6 +125,7 @@ impl Storage for NodeDisk {
 
     fn upkeep(&mut self, task: &Upkeep) -> Result<UpkeepResult, StorageError> {
         let result = self.change_store(|node_disk| {
+            // A scrub or a repair must not use up a fault that is meant for a write.
             if !node_disk.has_faults()
                 && let Some(disk) = node_disk.production_disk()
             {
@@ -150,7 +155,7 @@ impl Storage for NodeDisk {
         !self.has_faults() && self.production_disk().is_some_and(|disk| disk.store().regains_room())
     }
 
-    /// Prepares the store for a graceful shutdown, and completes all of its writes.
+    /// Closes the store for a graceful shutdown. The last write becomes durable first, and then those of the closing itself.
     fn finish(&mut self) -> Result<(), StorageError> {
         self.settle();
         self.change_store(|node_disk| match &mut node_disk.log {
