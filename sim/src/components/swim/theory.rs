@@ -267,7 +267,7 @@ pub fn dissemination(member_count: usize, repetition_count: u64, seed: u64) -> C
         let new_metadata = repetition.to_le_bytes().to_vec();
         world.send_input(slot, Input::Describe(new_metadata));
         world.run_for(Duration::from_millis(1));
-        // The change raises the epoch of the member's record, which is the incarnation number of SWIM.
+        // The change raises the epoch of the member's record, which contains SWIM's incarnation number.
         let new_epoch = world.swim(slot).expect("it runs").record().epoch;
         let informed_count_min = member_count - member_count / 10_000;
         let has_spread = |world: &World| {

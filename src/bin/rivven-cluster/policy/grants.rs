@@ -89,7 +89,6 @@ fn describe_likely_mistake(grants: &[Grant]) -> Option<String> {
     let separator = if *is_exact { '=' } else { ':' };
     let applies_to_topics =
         grants.iter().any(|grant| matches!(grant.resource, Resource::Topic | Resource::Produce));
-
     let is_valid_in_topic = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     let problem = if pattern.is_empty() && *is_exact {
         "matches only the empty name; is a variable unset?"
