@@ -30,9 +30,9 @@ use crate::storage::segments::{has_unused_store, is_store_file};
 impl NodeFile {
     /// Returns what entitles this node to bootstrap a cluster.
     pub(super) fn bootstrap_policy(&self) -> Founding {
-        let is_set_up_by_command = || self.has_enrolled_comment || self.is_in_node_directory();
+        let is_set_up_by_cli = || self.has_enrolled_comment || self.is_in_node_directory();
         let forces_bootstrap = self.founds;
-        if forces_bootstrap || !is_set_up_by_command() {
+        if forces_bootstrap || !is_set_up_by_cli() {
             Founding::Unrestricted
         } else if self.has_been_member() {
             Founding::Never

@@ -350,9 +350,9 @@ impl Suspicions {
         Some(DueAction::TimedOut { index, reported_left })
     }
 
-    /// Postpones all timeouts after this process was paused for `stall`, because refutations may have been missed.
-    pub(super) fn postpone_deadlines(&mut self, stall: Duration) {
-        self.modify_all(|suspicion| suspicion.started_at = suspicion.started_at + stall);
+    /// Postpones all timeouts after this process was paused for `pause_duration`, because refutations may have been missed.
+    pub(super) fn postpone_deadlines(&mut self, pause_duration: Duration) {
+        self.modify_all(|suspicion| suspicion.started_at = suspicion.started_at + pause_duration);
     }
 
     /// Keeps the suspects that failed a probe from timing out before `until`, the end of a mass suspicion. Each gets

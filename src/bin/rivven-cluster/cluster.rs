@@ -247,12 +247,16 @@ impl Cluster {
     }
 
     /// Opens a client that knows all nodes, with a new certificate for the role `caller`.
-    pub fn client(&self, caller: Caller, timeout: Duration) -> Result<Client, Failure> {
+    pub fn client(&self, caller: Caller, request_timeout: Duration) -> Result<Client, Failure> {
         let mut addresses: Vec<PeerName> = self.addresses_by_node.values().cloned().collect();
         // The leader comes first, because `false` sorts before `true`.
         addresses.sort_by_key(|address| Some(address) != self.leader_address.as_ref());
         let environment = Environment::system("127.0.0.1:0".parse()?)?;
-        Ok(Client::open(&environment, &self.credentials(caller)?, ClientConfig { addresses, timeout })?)
+        Ok(Client::open(
+            &environment,
+            &self.credentials(caller)?,
+            ClientConfig { addresses, timeout: request_timeout },
+        )?)
     }
 
     fn identity(&self, caller: Caller) -> Result<Identity, Failure> {

@@ -93,8 +93,8 @@ fn warning_threshold_bytes(cx: &Context) -> u64 {
 
 impl Audits {
     /// Records whether the state was small enough to be hashed at a mark.
-    pub(in crate::node) fn on_mark(&mut self, is_hashed: bool) {
-        self.is_audit_needed = !is_hashed;
+    pub(in crate::node) fn on_mark(&mut self, was_state_hashed: bool) {
+        self.is_audit_needed = !was_state_hashed;
     }
 
     pub(in crate::node) fn count_command(&mut self, command_length: usize) {
@@ -155,9 +155,9 @@ impl Audits {
         let digest_state = move |row_digest: RowDigest| {
             let VerifiableCopy { state: frozen_state, verifier } = frozen_copy?;
             let state = read_back::encode(|| frozen_state.write())?;
-            let verified = read_back::verify(verifier, version, &state)?;
+            let verifier_report = read_back::verify(verifier, version, &state)?;
             Ok::<_, RestoreError>(StateDigest {
-                hash: state_hash::compute(&state, row_digest.hash, verified, feature_level),
+                hash: state_hash::compute(&state, row_digest.hash, verifier_report, feature_level),
                 length: state.len(),
                 row_bytes: row_digest.bytes,
             })

@@ -346,11 +346,11 @@ impl Table {
         let boot_port_zone =
             u64::from(entry.boot) << 32 | u64::from(entry.port) << 16 | u64::from(details.zone);
         let metadata = u64::from(details.metadata_version) << 32 | u64::from(details.metadata_hash);
-        let mut mixed = 0;
+        let mut combined_hash = 0;
         for part in [ip_front, ip_back, boot_port_zone, metadata] {
-            mixed = mix(mixed ^ part);
+            combined_hash = mix(combined_hash ^ part);
         }
-        let hash = u32::try_from(mixed >> 32).expect("the upper half fits");
+        let hash = u32::try_from(combined_hash >> 32).expect("the upper half fits");
         if hash == NO_RECORD_HASH { NO_RECORD_HASH + 1 } else { hash }
     }
 

@@ -121,10 +121,10 @@ impl Databases {
         let mut last_entry_call_count = 0;
         for (context, change) in self.calls_by_index.range(..=contents.index).flat_map(|(_, calls)| calls) {
             // A survivor upgrades its adopted rows to the version of its log, with a call that was not recorded.
-            let is_raised_by_survivor = version < context.version && context.index == self.adoption_index;
+            let has_unrecorded_upgrade = version < context.version && context.index == self.adoption_index;
             version = context.version;
             let changes: &[&Change] =
-                if is_raised_by_survivor { &[&Change::VersionRaised, change] } else { &[change] };
+                if has_unrecorded_upgrade { &[&Change::VersionRaised, change] } else { &[change] };
             for change in changes {
                 // The database may have only the first calls of its last entry.
                 let is_in_database = context.index < contents.index

@@ -166,16 +166,17 @@ impl Steps {
         {
             return violation("leaves commands waiting without a deadline".to_owned());
         }
-        let Some(before) = step.previous_log else { return Ok(()) };
-        let Some(after) = current_log else { return Ok(()) };
+        let Some(log_before) = step.previous_log else { return Ok(()) };
+        let Some(log_after) = current_log else { return Ok(()) };
         // A node that changes its role or installs a snapshot also works while it handles the inputs, beyond the budgets.
-        if step.has_changed_role_or_restored || before.first_in_memory != after.first_in_memory {
+        if step.has_changed_role_or_restored || log_before.first_in_memory != log_after.first_in_memory {
             return Ok(());
         }
-        let applied_count = after.indexes.applied.value().saturating_sub(before.indexes.applied.value());
+        let applied_count =
+            log_after.indexes.applied.value().saturating_sub(log_before.indexes.applied.value());
         // Partitions are counted only if the step has applied a single metadata command, and another entry after it.
         let examined_count = match &step.metadata_changes[..] {
-            [change] if change.index < after.indexes.applied && !self.has_executor => {
+            [change] if change.index < log_after.indexes.applied && !self.has_executor => {
                 count_examined_partitions(process.metadata(), &change.deltas)
             }
             _ => 0,
@@ -189,9 +190,10 @@ impl Steps {
         // The limit leaves a margin of a factor of two.
         let sent_entries_max = 2 * (Knob::SentPerStep.or(SENT_ENTRIES_MAX) + SENT_ENTRIES_OVER_BUDGET);
         // Each input and each proposal has a budget of its own. So only a step with one Raft message and no new entry is checked.
-        let has_one_budget =
-            step.input_count == 1 && step.raft_input_count == 1 && before.indexes.last == after.indexes.last;
-        if has_one_budget
+        let has_single_send_budget = step.input_count == 1
+            && step.raft_input_count == 1
+            && log_before.indexes.last == log_after.indexes.last;
+        if has_single_send_budget
             && let Some((follower, sent)) =
                 step.sent_entries.iter().find(|(_, sent)| sent.sum_without_largest() > sent_entries_max)
         {

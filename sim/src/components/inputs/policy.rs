@@ -45,15 +45,16 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     }
     let policy = single_node.node.cluster_state().policy();
     assert!(policy.revocations().eq(&model.revocations), "the revocations differ from the model");
-    let clients = policy.clients().map(|(client, grants)| (*client, grants.iter().cloned().collect()));
-    assert!(clients.eq(model.clients), "the grants differ from the model");
+    let grants_by_client =
+        policy.clients().map(|(client, grants)| (*client, grants.iter().cloned().collect()));
+    assert!(grants_by_client.eq(model.clients), "the grants differ from the model");
 }
 
 /// In a few seeds, returns the changes that fill the table of revocations or that of restricted clients.
 fn initial_changes(rng: &mut Stream) -> Vec<Change> {
-    let client = |number| format!("{number}.client").parse().expect("a principal");
-    let revoke = |number| Change::Revoke(Revocation::Name(client(number)));
-    let restrict = |number| Change::Restrict(client(number), Vec::new());
+    let numbered_client = |number| format!("{number}.client").parse().expect("a principal");
+    let revoke = |number| Change::Revoke(Revocation::Name(numbered_client(number)));
+    let restrict = |number| Change::Restrict(numbered_client(number), Vec::new());
     match rng.below(200) {
         0 => (0..REVOCATIONS_MAX).map(revoke).collect(),
         1..=4 => (0..RESTRICTED_CLIENTS_MAX).map(restrict).collect(),

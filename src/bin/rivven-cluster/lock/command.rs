@@ -58,14 +58,17 @@ impl RunningCommand {
         // The guard is a subcommand of this binary. `/proc/self/exe` works even if an upgrade has replaced the file.
         let executable =
             if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
-        let mut guard = Command::new(executable);
-        guard.arg0("rivven-cluster").args(["guard", "--parent", &getpid().to_string(), "--"]).args(command);
-        guard.env(TOKEN_VARIABLE, fencing_token.to_string());
+        let mut guard_command = Command::new(executable);
+        guard_command
+            .arg0("rivven-cluster")
+            .args(["guard", "--parent", &getpid().to_string(), "--"])
+            .args(command);
+        guard_command.env(TOKEN_VARIABLE, fencing_token.to_string());
         if has_own_process_group {
             // 0 creates a group whose ID is the guard's PID.
-            guard.process_group(0);
+            guard_command.process_group(0);
         }
-        Ok(RunningCommand { guard: guard.spawn()?, has_own_process_group })
+        Ok(RunningCommand { guard: guard_command.spawn()?, has_own_process_group })
     }
 
     /// Waits until the command and all its descendants have exited. Returns the exit code of the command.
@@ -106,9 +109,9 @@ impl RunningCommand {
             }
             return;
         }
-        let denied_processes = signal_descendants(guard_pid, signal);
-        if !denied_processes.is_empty() {
-            eprintln!("error: no permission to signal processes {}", format_process_ids(&denied_processes));
+        let denied_pids = signal_descendants(guard_pid, signal);
+        if !denied_pids.is_empty() {
+            eprintln!("error: no permission to signal processes {}", format_process_ids(&denied_pids));
         }
     }
 
@@ -120,14 +123,14 @@ impl RunningCommand {
             let root_pid = self.guard_pid().unwrap_or(getpid().as_raw_pid());
             signal_descendants(root_pid, Signal::KILL);
             let has_guard_exited = timeout(KILL_RETRY_INTERVAL, self.guard.wait()).await.is_ok();
-            let remaining_processes = descendants(root_pid);
-            if has_guard_exited && remaining_processes.is_empty() {
+            let remaining_pids = descendants(root_pid);
+            if has_guard_exited && remaining_pids.is_empty() {
                 return;
             }
             if started_at.elapsed() >= KILL_TIMEOUT {
                 eprintln!(
                     "error: these processes cannot be killed and are still running: {}",
-                    format_process_ids(&remaining_processes)
+                    format_process_ids(&remaining_pids)
                 );
                 return;
             }
@@ -140,8 +143,8 @@ impl RunningCommand {
     }
 }
 
-pub fn format_process_ids(processes: &[i32]) -> String {
-    processes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+pub fn format_process_ids(pids: &[i32]) -> String {
+    pids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns the exit code for a command that could not be started.

@@ -85,10 +85,10 @@ impl Checkers {
 
     /// Records that the cluster continues with `node` alone, after a forced recovery or a restore.
     ///
-    /// `survivor_state` is what the node had before the operator's command, and `durable` is what it has afterwards.
-    pub fn on_recovery(&mut self, node: u64, survivor_state: &SurvivorState, durable: &Durable) {
-        let log_continues_at = durable.continues_at().unwrap_or_default();
-        if let Some(snapshot) = &durable.snapshot {
+    /// `survivor_state` is what the node had before the operator's command, and `recovered_state` is what it has afterwards.
+    pub fn on_recovery(&mut self, node: u64, survivor_state: &SurvivorState, recovered_state: &Durable) {
+        let log_continues_at = recovered_state.continues_at().unwrap_or_default();
+        if let Some(snapshot) = &recovered_state.snapshot {
             self.databases.forget_after(snapshot.at.index);
         }
         // The results that clients have seen are checked against the old log, before the model forgets that log.
@@ -101,7 +101,7 @@ impl Checkers {
         self.health.members_changed_at = self.now;
         self.record_verdict(self.fencing_tokens.check_recovery_term(
             node,
-            durable.hard_state.term,
+            recovered_state.hard_state.term,
             self.latest_leader.term,
         ));
         self.controller = Controller::default();
@@ -110,9 +110,9 @@ impl Checkers {
         let common_prefix_end = self.committed.common_prefix_end(&survivor_log);
         self.applied_commands.on_recovery(common_prefix_end, self.last_index);
         self.metadata.on_recovery(common_prefix_end);
-        self.records.on_recovery(node, &durable.logs);
-        self.committed.on_recovery(durable);
-        self.durable_promises.on_recovery(node, durable);
+        self.records.on_recovery(node, &recovered_state.logs);
+        self.committed.on_recovery(recovered_state);
+        self.durable_promises.on_recovery(node, recovered_state);
         // The recovery has rewritten the store, so its earlier states no longer count.
         self.stored_state.on_disk_wiped(node);
         self.session_ids.on_recovery();
