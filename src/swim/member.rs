@@ -70,14 +70,14 @@ pub struct Record {
     pub boot: u32,
     /// Failure domain of the member.
     pub zone: u16,
-    /// Version of its metadata; 0 if it has none.
+    /// Version of the member's metadata; 0 if it has none.
     pub metadata_version: u32,
-    /// Hash of its metadata.
+    /// Hash of the member's metadata.
     pub metadata_hash: u32,
 }
 
 impl Record {
-    /// Returns the placeholder for a member that is known only from a Dead or Left claim.
+    /// Returns the placeholder for a member that is known only from a Dead or Left claim. Its other fields are unknown, and 0.
     pub(super) fn without_address(id: NodeId, epoch: Epoch) -> Record {
         Record {
             id,
@@ -180,7 +180,7 @@ impl CompactAddress {
     }
 }
 
-/// Compares two addresses. A dual-stack socket reports an IPv4 address as an IPv4-mapped IPv6 address.
+/// Compares two addresses. An IPv4 address equals its IPv4-mapped IPv6 form, which a dual-stack socket reports.
 pub(super) fn is_same_address(one: SocketAddr, other: SocketAddr) -> bool {
     CompactAddress::of(one) == CompactAddress::of(other)
 }

@@ -31,6 +31,9 @@ use crate::cluster::world::identities::node_id;
 use crate::kit::faults::{CrashMode, FaultKind};
 use crate::kit::report::Lane;
 
+/// Each start of each node has its own seed, as long as a node starts fewer times than this.
+const SEEDS_PER_NODE: u64 = 10_000;
+
 /// The host of one simulated process. [`World::start`](super::World::start) and [`World::host`](super::World::host) pass
 /// it to the program.
 #[derive(Clone)]
@@ -202,6 +205,7 @@ impl Host {
     #[track_caller]
     fn assert_is_current(&self, action: &str) {
         let id = self.id();
+        // The journal identifies the running code by its lane, which is its row in the picture of the run.
         let actor = self.0.context.journal.live_actor();
         assert!(actor == Some(Lane::Application(id)), "only the tasks of host {id} can {action}");
     }
@@ -242,14 +246,14 @@ impl Host {
     fn launch_node(&self, config: &Config, state_machine: BoxedMachine) -> Result<RaftNode, RaftNodeError> {
         let Shared { context, kernel, state, .. } = &*self.0;
         let Kernel { id, hardware, .. } = &**kernel;
+        // The site has the network, the faults and the checkers that all hosts share.
         let site = &context.site;
         // In this simulation, a node has the ID of its host.
         let host = *id;
         let node = *id;
         let start_count = &hardware.start_count;
         *lock(start_count) += 1;
-        // Each start of each node has its own seed, as long as a node starts fewer than 10,000 times.
-        let seed = site.seed.child("node", node * 10_000 + *lock(start_count));
+        let seed = site.seed.child("node", node * SEEDS_PER_NODE + *lock(start_count));
         // An earlier node of this process may have left a write to the log in progress. End it as a kill would.
         hardware.cut_log(CrashMode::Killed, seed.stream("earlier node", 0));
         let durable_state = site.open_disk(host, node, hardware).map_err(LaunchError::Storage)?;
@@ -266,8 +270,8 @@ impl Host {
             credentials(Caller::Node(config.id)),
         );
         let is_offloaded = !state_machine.runs_inline();
-        // `Recorded` records the results for the checkers. Only the simulator's own clients prefix their commands with a ticket,
-        // which is an ID for the checkers.
+        // `Recorded` records the results for the checkers. Only the simulator's own clients prefix their commands with a
+        // *ticket*, a unique ID, so the commands of an application have none.
         let is_recording = true;
         let state_machine = Recorded::new(state_machine, is_recording)
             .without_tickets()
@@ -299,7 +303,7 @@ impl Host {
 }
 
 /// Checks whether an application can cause this error on purpose: it has removed the node, or has started an
-/// incompatible state machine or an outdated binary.
+/// incompatible state machine (`OtherRules`) or an outdated binary.
 fn is_expected_start_error(error: &RaftNodeError) -> bool {
     matches!(
         error,
@@ -333,7 +337,7 @@ impl<S> Observer<S> for NodeObserver {
     fn output(&mut self, _now: Instant, output: &Output) {
         let Shared { context, kernel, state, .. } = &*self.host;
         let journal = &context.journal;
-        let id = &kernel.id;
+        let id = kernel.id;
         if let Output::Event(Event::SnapshotUnreadable { reason }) = output
             && !kernel.hardware.database_may_fail()
         {
@@ -344,7 +348,7 @@ impl<S> Observer<S> for NodeObserver {
         }
         let Output::Event(Event::Halted { reason }) = output else { return };
         lock(state).halt_reason = Some(reason.to_string());
-        journal.log_event(Lane::Node(*id), format!("halts: {reason}"));
+        journal.log_event(Lane::Node(id), format!("halts: {reason}"));
         if matches!(reason, Halt::StateMachineFailed(_) | Halt::DatabaseFailed { .. })
             && !kernel.hardware.database_may_fail()
         {

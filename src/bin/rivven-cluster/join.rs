@@ -1,4 +1,6 @@
-//! `init`, `join` and `run --join`: set up the directory of a node.
+//! `init`, `join` and `run --join`: set up the directory of a node, which the library calls a [`NodeFolder`].
+//!
+//! [`NodeFolder::file`] is the path of the configuration file in that directory.
 
 use std::io::Read as _;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
@@ -156,7 +158,7 @@ pub async fn init(options: &InitOptions) -> Result<(), Failure> {
     let is_learner = false;
     let folder = setup.open_folder(is_learner)?;
     let folder = if *reuse_ca { folder.reusing_authority() } else { folder };
-    // `found` bootstraps the cluster: it writes the CA, the certificates and the configuration file.
+    // To *found* a cluster is to bootstrap it: this writes the CA, the certificates and the configuration file.
     let token = folder.found(cluster, address, &setup.node_options())?;
     check::warn_of_problems(&folder.file()).await;
     println!("this is node 1 of cluster {cluster}. Start it:\n\n  {}\n", run_command(&folder));
@@ -175,7 +177,7 @@ pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
     let token = match &options.token_file {
         Some(token_file) => read_token(token_file)?,
         // Clap requires `--token` if `--token-file` is absent.
-        None => options.token.as_deref().unwrap_or_default().parse()?,
+        None => options.token.as_deref().unwrap_or_default().parse::<JoinToken>()?,
     };
     let setup = &options.target;
     let will_run_here = !options.no_verify;
@@ -227,12 +229,12 @@ fn join_notes(joined: &Joined) -> Vec<String> {
     match joined {
         Joined::Admitted {
             is_inspected: is_address_checked,
-            replaces,
+            replaces: replaced_node,
             silent_voters,
             kept: kept_paths,
             ..
         } => {
-            let replacement_note = match replaces {
+            let replacement_note = match replaced_node {
                 Some(replaced_node) => Some(format!(
                     "It replaces node {replaced_node}, which is removed when this node has caught up."
                 )),
@@ -240,12 +242,12 @@ fn join_notes(joined: &Joined) -> Vec<String> {
                     "The member is older than 0.1.3, so it has not checked the address; see `member list`."
                         .to_owned(),
                 ),
-                // Nothing suggests that the operator expects a replacement.
+                // No voter is unreachable and no former node has left files, so the operator expects no replacement.
                 None if silent_voters.is_empty() && kept_paths.is_empty() => None,
                 None => Some("It replaces no member.".to_owned()),
             };
             let mut lines = Vec::from_iter(replacement_note);
-            if replaces.is_none() {
+            if replaced_node.is_none() {
                 for voter in silent_voters {
                     lines.push(format!("Voter {voter} does not answer. If this node is its replacement, run `join` again with --replace {voter} before it starts, or `member remove {voter}` afterwards."));
                 }
@@ -259,6 +261,7 @@ fn join_notes(joined: &Joined) -> Vec<String> {
             vec![format!("Nothing was changed, and the cluster has not confirmed this node: {reason}.")]
         }
         Joined::Member(_) => vec!["It is a member already, so nothing was changed.".to_owned()],
+        // `Joined` is not exhaustive.
         _ => Vec::new(),
     }
 }
@@ -276,6 +279,7 @@ impl UnattendedOptions {
             }
             tokio::select! {
                 biased;
+                // The next iteration waits until the hold file is deleted.
                 () = wait_until(|| hold_path.exists()) => {}
                 join_result = self.join_until_set_up(config_path) => {
                     if !hold_path.exists() {
@@ -306,11 +310,12 @@ impl UnattendedOptions {
                     JoinConfig::new(read_token(token_file)?, seed_members.clone(), address.clone());
                 folder.ensure_member(&join_config, &node_options).await.map_err(Failure::from)
             };
-            // `init` or `restore` may set the directory up meanwhile.
+            // `init` or `restore` may set the directory up meanwhile, which cancels the attempt.
+            let has_file_changed = || std::fs::read(config_path).ok() != file_content_before;
             let outcome = tokio::select! {
                 biased;
                 outcome = attempt => outcome,
-                () = wait_until(|| std::fs::read(config_path).ok() != file_content_before) => continue,
+                () = wait_until(has_file_changed) => continue,
             };
             match outcome {
                 Ok(joined) => {
@@ -320,6 +325,7 @@ impl UnattendedOptions {
                     return Ok(());
                 }
                 Err(failure) => {
+                    // An error is logged only if it differs from the previous one.
                     let Failure(message) = &failure;
                     if last_reported_error.as_ref() != Some(message) {
                         tracing::warn!(

@@ -1,7 +1,10 @@
 //! Passes snapshots between the state machine, the transfers, the disk and Raft.
 //!
 //! A snapshot from the leader is *assembled* from its chunks, *saved* to the disk, *restored* into the state machine, and then
-//! *installed* in Raft, where it replaces the log. [`SnapshotTask`] tracks these steps.
+//! *installed* in Raft, where it replaces the log. [`SnapshotTask`] tracks these steps: it is `Joining` while a job assembles the
+//! chunks, and `Receiving` while the snapshot is saved.
+//!
+//! `self.state` has the parts of the node, and `self.host` wraps the state machine. An *executor* runs it on another thread.
 
 use bytes::Bytes;
 
@@ -53,7 +56,7 @@ impl Core<'_> {
         }
     }
 
-    /// Message -> transfers. Reports and refuses a snapshot that exceeds the size limit.
+    /// Passes a peer's message to the snapshot transfers. Reports and refuses a snapshot that exceeds the size limit.
     pub(super) fn handle_snapshot_message(&mut self, from: NodeId, message: SnapshotMessage) {
         let Core { cx, state, .. } = self;
         if let Some(meta) = oversized_snapshot(cx, &state.join, &state.snapshots, from, &message)
@@ -69,7 +72,7 @@ impl Core<'_> {
         self.finish_incoming_snapshot();
     }
 
-    /// Transfers -> snapshots: verifies and saves a snapshot that is received completely.
+    /// Verifies and saves a snapshot whose last chunk has arrived, if there is one.
     pub(super) fn finish_incoming_snapshot(&mut self) {
         let complete_transfer =
             self.state.transfers.take_complete(&mut self.cx, &self.state.join, &self.state.snapshots);
@@ -81,8 +84,9 @@ impl Core<'_> {
             self.cx.jobs.queue_assembly(chunks, meta.checksum, decoder, supported_versions);
             return self.state.snapshots.request_job(&mut self.cx, SnapshotTask::Joining(from, meta));
         }
-        let encoded_state = jobs::assemble(chunks, meta.checksum);
-        self.state.snapshots.save_received(&mut self.cx, from, meta, encoded_state);
+        // `None` if the checksum does not match.
+        let verified_state = jobs::assemble(chunks, meta.checksum);
+        self.state.snapshots.save_received(&mut self.cx, from, meta, verified_state);
     }
 
     /// Returns the decoder of a state machine that runs inline. Returns `None` with an executor, or if the state machine panics.
@@ -93,13 +97,14 @@ impl Core<'_> {
         catch_panic(|| self.host.machine().decoder()).unwrap_or(None)
     }
 
-    /// Handles the result of a snapshot job: a state that it has encoded, or assembled from chunks. Empty if the job has failed.
+    /// Handles the result of a snapshot job: a state that it has encoded, or assembled from chunks.
     pub(in crate::node) fn handle_snapshot_built(&mut self, encoded_state: Bytes) {
+        let has_job_failed = encoded_state.is_empty();
         let cx = &mut self.cx;
         let snapshots = &mut self.state.snapshots;
         match snapshots.task.take() {
             Some(SnapshotTask::Building(position, membership)) => {
-                if encoded_state.is_empty() {
+                if has_job_failed {
                     // If the database is at fault, its next round of maintenance reports the error.
                     self.state.state_transfer.maintain_soon(cx);
                 } else {
@@ -108,9 +113,10 @@ impl Core<'_> {
                 snapshots.save_built(cx, Snapshot { at: position, membership, state: encoded_state })
             }
             Some(SnapshotTask::Joining(from, meta)) => {
-                let verified_state = if encoded_state.is_empty() { None } else { Some(encoded_state) };
+                let verified_state = if has_job_failed { None } else { Some(encoded_state) };
                 snapshots.save_received(cx, from, meta, verified_state)
             }
+            // The job has only dropped a large state.
             Some(SnapshotTask::Freeing) => self.begin_snapshot_if_due(),
             other_task @ (Some(
                 SnapshotTask::Saving(_)
@@ -277,9 +283,11 @@ impl Core<'_> {
             self.cx.access.reset_to_applied(self.cx.cluster_state.policy(), snapshot.at.index);
             return Ok(());
         }
+        // The simulator charges the node for decoding on its own thread.
         if self.inline_decoder().is_some() {
             jobs::count_decoding_effort(&snapshot.state);
         }
+        // `BIRTH` is the position before the first entry of the log.
         let is_initial_snapshot = snapshot.at == raft::BIRTH;
         let cluster_state = self.host.restore(&snapshot.state, is_initial_snapshot)?;
         let previous_cluster_state = core::mem::replace(&mut self.cx.cluster_state, cluster_state);
@@ -296,7 +304,7 @@ impl Core<'_> {
     pub(super) fn install_restored_snapshot(&mut self) {
         let Some(SnapshotTask::Installing(from, term, snapshot)) = &self.state.snapshots.task else { return };
         if self.is_committed_and_durable(snapshot.at) {
-            // This node may have acknowledged later entries, so it keeps them.
+            // The log already has the snapshot's entries. The node may have acknowledged later ones, so it keeps those.
             let from = *from;
             let term = *term;
             let snapshot = snapshot.clone();
@@ -336,7 +344,8 @@ impl Core<'_> {
 
     /// Restores the state from the durable snapshot when the node starts.
     pub(in crate::node) fn restore_at_start(&mut self, snapshot: Snapshot) -> Result<(), StartError> {
-        self.replace_state(&snapshot, None).map_err(|failure| match failure {
+        let decoded_snapshot = None;
+        self.replace_state(&snapshot, decoded_snapshot).map_err(|failure| match failure {
             RestoreFailure::Error(error) => StartError::Snapshot(error),
             RestoreFailure::Panic(panic) => restore_failure(&snapshot, panic.message).into(),
         })?;
@@ -348,7 +357,7 @@ impl Core<'_> {
         Ok(())
     }
 
-    /// Returns the first snapshot of a new cluster. [`raft::BIRTH`] is the position before the first entry of the log.
+    /// Returns the first snapshot of a new cluster.
     pub(super) fn initial_snapshot(&self, voters: &formation::VoterSet) -> Snapshot {
         let encoded_state = self.cx.cluster_state.snapshot(&self.host.initial_state());
         let membership = Membership::of_voters(voters.voters().iter().copied());

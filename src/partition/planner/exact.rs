@@ -6,8 +6,10 @@
 //! that exceed a rack cap or a node's capacity, of deviations from a node's share, and of moves. So the result has the
 //! fewest moves of all plans that are as complete, valid and balanced as possible.
 //!
+//! A row has one *slot* for each replica. A *rack cap* limits the replicas of one row in a rack.
+//!
 //! The Bellman-Ford algorithm finds the cycles. It examines each edge up to as many times as there are vertices, so it
-//! suits plans with a few thousand edges. For larger plans, the certificate shows the distance to the lower bound.
+//! suits plans with a few thousand edges. A larger plan only reports a lower bound on its moves ([`Proof::Bounded`]).
 
 use super::certificate::Proof;
 use super::input::PlanNodeState;
@@ -17,8 +19,8 @@ use crate::base::primitives::to_usize;
 
 /// Maximum number of times that edges are examined, for all cycles together: a few seconds at worst.
 ///
-/// Each cycle improves the plan, so the search ends anyway. The limit is for plans that are large, or far from their
-/// bound.
+/// Each cycle improves the plan, so the search ends anyway. The limit is for plans that are large, or far from the
+/// minimum.
 const RELAXATIONS_MAX: usize = 1_000_000_000;
 
 /// One edge of the residual graph: a way to route one more unit, or to take one back.
@@ -98,7 +100,7 @@ impl VertexNumbering {
 ///
 /// One imbalance outweighs all moves of a plan, and one violation outweighs all imbalances.
 struct Costs {
-    /// The replica takes a node above its share, rounded up, or a node lacks it to reach its share, rounded down.
+    /// A node has one replica more than the ceiling of its fair share, or one fewer than the floor.
     imbalance: i64,
     /// The replica exceeds a rack cap or the capacity of its node.
     violation: i64,
@@ -108,7 +110,7 @@ struct Costs {
 
 impl Costs {
     fn of(table: &PlacementTable<'_>) -> Costs {
-        // A plan has at most one move and one imbalance for each slot, so this factor has a safe margin.
+        // A plan has at most one move and one imbalance for each slot, so this ratio has a safe margin.
         let tier_ratio = 4 * (i64::try_from(table.slots.len()).expect("bounded") + 1);
         let imbalance = tier_ratio;
         let violation = tier_ratio * imbalance;
@@ -125,7 +127,7 @@ fn residual_edges(table: &PlacementTable<'_>, quotas: &Quotas, vertices: &Vertex
     edges
 }
 
-/// Adds the edges between the sink and each node that takes replicas.
+/// Adds the edges between the sink and each node that accepts new replicas.
 fn push_node_edges(
     edges: &mut Vec<Edge>,
     table: &PlacementTable<'_>,
@@ -134,7 +136,8 @@ fn push_node_edges(
     costs: &Costs,
 ) {
     for (node, node_info) in table.nodes.iter().enumerate() {
-        if node_info.state != PlanNodeState::Takes {
+        let accepts_replicas = node_info.state == PlanNodeState::Takes;
+        if !accepts_replicas {
             continue;
         }
         // Cost of one more replica on the node, if it has `load` replicas.
@@ -175,6 +178,7 @@ fn push_row_edges(
         if slots.contains(&NO_NODE) {
             edges.push(Edge::new(vertices.sink(), row_vertex, -costs.vacancy));
         }
+        // The recipients are the nodes of the rack that accept new replicas.
         for (rack, Rack { recipients, .. }) in table.racks.iter().enumerate() {
             let rack_vertex = vertices.rack(row_index, rack);
             let rack_cap = table.rack_cap_for(row, rack);
@@ -188,6 +192,7 @@ fn push_row_edges(
             }
             for &node in recipients {
                 let node_vertex = to_usize(node);
+                // A replica that stays where it was before the plan is not a move.
                 let move_cost = if table.had_replica(row, node) { 0 } else { 1 };
                 if slots.contains(&node) {
                     let change = Some(ReplicaChange::Remove { row_index, node });

@@ -28,7 +28,8 @@ pub struct StateMachineSafety {
     applied_ranges: SortedMap<u64, IndexRange>,
     /// Index of each command that has a [`Ticket`], by the hash of the command. No two such commands are equal.
     indexes_by_command_hash: SortedMap<u128, LogIndex>,
-    /// Index of a snapshot that a node has installed in this step. It may have applied earlier commands before that.
+    /// Index of the snapshot that each node has installed in its current step. In the same step, the node may still report
+    /// commands that it has applied before the snapshot.
     installed_snapshots: SortedMap<u64, LogIndex>,
     /// Indexes whose commands were lost in a forced recovery.
     lost_range: Option<IndexRange>,
@@ -95,9 +96,9 @@ impl StateMachineSafety {
 
     /// Records that the state machine of `node` starts anew: after a snapshot, or at the beginning of the log.
     pub fn on_start(&mut self, node: u64, snapshot_index: Option<LogIndex>) {
-        let start = snapshot_index.unwrap_or_default();
+        let applied_index = snapshot_index.unwrap_or_default();
         self.installed_snapshots.remove(&node);
-        self.applied_ranges.insert(node, IndexRange { after: start, last: start });
+        self.applied_ranges.insert(node, IndexRange { after: applied_index, last: applied_index });
     }
 
     /// Records a forced recovery whose survivor has the committed log up to `last_kept_index`. The later commands,
@@ -122,7 +123,7 @@ impl StateMachineSafety {
         self.lost_range = Some(IndexRange { after: last_kept_index, last: last_lost_index });
     }
 
-    /// Records that the survivor's database ends at `last_database_index`, and replaces its log before `log_continues_at`.
+    /// Records that the survivor's database ends at `last_database_index`, and stands in for the log before `log_continues_at`.
     /// [`Self::on_recovery`] follows.
     pub(super) fn adopt_database(&mut self, last_database_index: LogIndex, log_continues_at: LogIndex) {
         self.adopted_database = Some(AdoptedDatabase {
@@ -167,7 +168,9 @@ impl StateMachineSafety {
         let Executed { index, command, .. } = applied;
         let index = *index;
         let violation = |description: String| broken(Rule::StateMachineSafety, description);
-        if self.installed_snapshots.get(&node).is_some_and(|snapshot_index| *snapshot_index < index) {
+        if let Some(snapshot_index) = self.installed_snapshots.get(&node)
+            && *snapshot_index < index
+        {
             self.continue_after_installed_snapshot(node);
         }
         let last_applied_index = &mut self.applied_ranges.entry(node).or_default().last;
@@ -180,6 +183,7 @@ impl StateMachineSafety {
         }
         *last_applied_index = index;
         let is_first_to_apply = !self.commands_by_index.contains_key(&index);
+        // If no node has applied this command before, any node that is past its index has skipped it.
         let has_passed_index = |range: &IndexRange| range.after < index && index < range.last;
         if is_first_to_apply
             && let Some((other_node, _)) =
@@ -204,7 +208,8 @@ impl StateMachineSafety {
                 self.is_without_tickets,
             ));
         }
-        if self.is_without_tickets || Ticket::unwrap(command).is_none() {
+        let has_ticket = !self.is_without_tickets && Ticket::unwrap(command).is_some();
+        if !has_ticket {
             // Without a ticket, clients may send equal commands. The checker of transactions detects their duplicates.
             return Ok(());
         }
@@ -247,7 +252,10 @@ fn are_equivalent_rejections(one: &Executed, other: &Executed) -> bool {
         if !is_malformed_answer(&by_first_release.answer) {
             return false;
         }
-        let Ok(Err(refusal)) = decode_answer::<Transacted>(&by_later_release.answer) else { return false };
+        let Ok(transaction_result) = decode_answer::<Transacted>(&by_later_release.answer) else {
+            return false;
+        };
+        let Err(refusal) = transaction_result else { return false };
         is_refused_for_feature_level(&refusal)
     };
     one.version == other.version

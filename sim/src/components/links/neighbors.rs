@@ -1,4 +1,6 @@
-//! The neighbors, which use the client's `PartitionManager` during the transfer, and the limits that apply to each.
+//! The *neighbors*: other users of the client's `PartitionManager` while the throughput of a transfer is measured.
+//!
+//! The simulated link connects a *near* side, with most nodes, to a *far* side, with the client and [`FAR_NODE`].
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -24,7 +26,7 @@ const BLOCKED_PARTITION_COUNT: u32 = 16;
 const BLOCKED_RECORD_BYTES: usize = 200_000;
 /// Size of the backlog of the stalled consumer group, in all partitions together.
 const BACKLOG_BYTES: u32 = 80_000_000;
-/// The memory of a manager for records that the application has not taken, as `PartitionManager` documents.
+/// The documented limit on the records that a `PartitionManager` has fetched and the application has not yet polled.
 const MEMORY_BUDGET_BYTES: u64 = 32 * 1024 * 1024;
 /// Traffic which shows that the stalled member fetches at all.
 const PREFETCHED_BYTES_MIN: u64 = 1024 * 1024;
@@ -71,7 +73,8 @@ impl Neighbor {
                     write_to_each_partition(partition_manager, BLOCKED_PARTITION_COUNT, BLOCKED_RECORD_BYTES);
                 // The wait suffices to send each of these records two and a half times.
                 let record_bytes_total = u64::from(BLOCKED_PARTITION_COUNT) * to_u64(BLOCKED_RECORD_BYTES);
-                sleep(case.transmission_time(record_bytes_total * 5 / 2) + case.round_trip * 20).await;
+                let startup_time = case.round_trip * 20;
+                sleep(case.transmission_time(record_bytes_total * 5 / 2) + startup_time).await;
                 writers
             }
             Neighbor::Stalled(_) => start_stalled_member(cluster, partition_manager, case).await,
@@ -89,8 +92,8 @@ async fn start_stalled_member(
     let member = GroupConsumer::join(partition_manager, "stalled", NEIGHBOR_TOPIC, GroupSettings::default())
         .await
         .expect("the member joins");
-    // A member that ignores its budget has time to exceed it by a quarter.
     let startup_time = Duration::from_secs(5) + case.round_trip * 60;
+    // A member that ignores its budget has time to exceed it by a quarter.
     sleep(startup_time + case.transmission_time(MEMORY_BUDGET_BYTES * 5 / 4)).await;
     // The bytes that have crossed the link are an upper bound of what the member holds.
     let received_bytes = cluster.wire.sent_bytes(Direction::ToFar) - sent_bytes_before;
@@ -111,6 +114,7 @@ fn write_to_each_partition(
     partition_count: u32,
     record_bytes: usize,
 ) -> JoinSet<()> {
+    // `patience` is the delivery timeout.
     let settings = ProducerSettings { patience: Duration::MAX, ..ProducerSettings::default() };
     let producer = Arc::new(Producer::new(partition_manager, NEIGHBOR_TOPIC, settings));
     let value = Bytes::from(vec![FILLER_BYTE; record_bytes]);

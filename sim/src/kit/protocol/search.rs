@@ -44,7 +44,7 @@ pub struct Summary {
     pub requests: u64,
     /// Number of requests that were answered.
     pub replies: u64,
-    /// Number of runs in which the linearizability check gave up on a register.
+    /// Number of runs in which the linearizability check reached its search limit without a result.
     pub undecided: u64,
     /// How often each kind of fault had an effect.
     pub effects: Effects,
@@ -81,8 +81,7 @@ impl Summary {
         if self.seeds < COVERAGE_SEEDS_MIN {
             return Vec::new();
         }
-        let missed_marks = self.marks.iter().filter(|(_, count)| **count == 0);
-        missed_marks.map(|(mark, _)| *mark).collect()
+        self.marks.iter().filter(|(_, count)| **count == 0).map(|(mark, _)| *mark).collect()
     }
 }
 
@@ -118,6 +117,7 @@ pub fn shrink<P: Protocol>(
     let violation = run(protocol, scenario, Trace::off()).violation?;
     let rule = violation.rule.clone();
     let allowed_node_counts = protocol.setting().nodes;
+    // Returns the violation and its time, if a candidate violates the same rule. A run ends at its violation.
     let find_failure = |candidate: &Scenario| {
         if !allowed_node_counts.contains(&candidate.nodes) {
             return None;
@@ -134,8 +134,8 @@ pub fn shrink<P: Protocol>(
 
 /// Finds the time at which the violation of a scenario became inevitable.
 ///
-/// It replays the scenario up to various points in time, and continues from each with different random choices. Returns
-/// `None` if `scenario` passes.
+/// It replays the scenario up to various points in time, and continues from each with different random choices. `question`
+/// has the parameters of that search. Returns `None` if `scenario` passes.
 pub fn inevitable<P: Protocol + Sync>(
     protocol: &P,
     scenario: &Scenario,

@@ -23,9 +23,12 @@ const ED25519_KEY_DER_PREFIX: [u8; 16] =
 /// A connection ID is one random `u64`.
 const CONNECTION_ID_BYTES: usize = size_of::<u64>();
 
+/// Index of a random stream that is the only one with its name.
+const ONLY_STREAM: u64 = 0;
+
 /// Derives an Ed25519 key. Returns it in two forms: for signing certificates with rcgen, and encoded for rustls.
 pub(crate) fn key_pair(seed: Seed) -> io::Result<(KeyPair, PrivatePkcs8KeyDer<'static>)> {
-    let secret = derive_secret(seed, "certificate", 0);
+    let secret = derive_secret(seed, "certificate", ONLY_STREAM);
     let private_key = PrivatePkcs8KeyDer::from([ED25519_KEY_DER_PREFIX.as_slice(), &secret].concat());
     let signing_key =
         KeyPair::from_pkcs8_der_and_sign_algo(&private_key, &PKCS_ED25519).map_err(io::Error::other)?;
@@ -77,7 +80,7 @@ pub(super) fn server_config(
     tls_config.time_provider = Arc::new(SimWallClock);
     let crypto = QuicServerConfig::try_from(tls_config).map_err(io::Error::other)?;
     let empty_salt = hkdf::Salt::new(hkdf::HKDF_SHA256, &[]);
-    let token_key = empty_salt.extract(&derive_secret(seed, "quic tokens", 0));
+    let token_key = empty_salt.extract(&derive_secret(seed, "quic tokens", ONLY_STREAM));
     let mut config = quinn::ServerConfig::new(Arc::new(crypto), Arc::new(token_key));
     config.time_source(Arc::new(SimWallClock));
     Ok(config)
@@ -98,7 +101,7 @@ pub(super) fn client_config(
     Ok(config)
 }
 
-/// Returns the first bytes of a random stream. The index distinguishes streams of one name, and is 0 if there is only one.
+/// Returns the first bytes of a random stream. The index distinguishes streams of one name.
 fn derive_secret(seed: Seed, stream_name: &str, stream_index: u64) -> [u8; 32] {
     let mut bytes = [0; 32];
     seed.stream(stream_name, stream_index).fill(&mut bytes);

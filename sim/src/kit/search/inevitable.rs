@@ -99,7 +99,7 @@ impl FromArgMatches for Question {
     }
 }
 
-/// The result of all runs whose random choices change at the same time.
+/// The result of all replays whose random choices diverge from the original run at one point in time.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Sample {
     /// Time from which the random choices differ from those of the original run.
@@ -190,8 +190,9 @@ impl Answer {
             self.failure_percent(before),
             self.failure_percent(after)
         );
-        let micros = |sample: Sample| saturating_u64(sample.at.as_micros());
-        let lines = picture.format_events(micros(before), micros(after));
+        let from_micros = saturating_u64(before.at.as_micros());
+        let until_micros = saturating_u64(after.at.as_micros());
+        let lines = picture.format_events(from_micros, until_micros);
         for line in lines.iter().take(LISTED_EVENTS_MAX) {
             let _ = writeln!(text, "  {line}");
         }
@@ -209,8 +210,8 @@ impl Answer {
 /// Returns the adjacent samples with the largest rise, if it is significant. Of equal rises, the earliest counts.
 fn find_steepest_rise(samples: &[Sample], runs_per_sample: u64) -> Option<(Sample, Sample)> {
     // Of equal elements, `max_by_key` returns the last, so the pairs are reversed.
-    let &[before, after] =
-        samples.array_windows().rev().max_by_key(|[before, after]| rise(*before, *after))?;
+    let pairs_latest_first = samples.array_windows().rev();
+    let &[before, after] = pairs_latest_first.max_by_key(|[before, after]| rise(*before, *after))?;
     is_significant_rise(before, after, runs_per_sample).then_some((before, after))
 }
 
@@ -238,13 +239,14 @@ fn take_samples(
 ) -> Vec<Sample> {
     let failure_counts: Vec<AtomicU64> = times.iter().map(|_| AtomicU64::new(0)).collect();
     let run_count = to_u64(times.len()) * question.draws;
-    // `for_each_seed` only spreads the run numbers over threads here. It continues while the closure returns `true`.
+    // `for_each_seed` only spreads the run numbers over threads here.
     for_each_seed(0..run_count, UNSHARDED, question.jobs, |run_number| {
         let time_index = to_usize(run_number / question.draws);
         let attempt = run_number % question.draws;
         if violates(times[time_index], attempt) {
             failure_counts[time_index].fetch_add(1, Ordering::Relaxed);
         }
+        // Continue with the next run.
         true
     });
     let mut samples = Vec::new();

@@ -53,7 +53,7 @@ pub(super) struct Allowance {
     pub(super) lost_space_bytes_max: u64,
 }
 
-/// The bytes that were written since a reader began. Values are ordered by these bytes first.
+/// The bytes that were written since a reader began, and that reader's purpose. The derived order compares `bytes` first.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Retention {
     pub(super) bytes: u64,
@@ -62,11 +62,13 @@ pub(super) struct Retention {
 
 /// The view of one reader, which the node can revoke.
 pub(super) struct Reader {
+    /// Identifies the state that the view shows.
     pub(super) revision: Revision,
     /// Version of the state machine at that revision.
     pub(super) version: u16,
     /// Cluster time at that revision.
     pub(super) time: Duration,
+    /// A cancellation flag, which is set when the reader times out or is revoked.
     pub(super) deadline: Deadline,
     /// `None` once the reader is revoked.
     view: Mutex<Option<Arc<OpenView>>>,
@@ -91,13 +93,16 @@ impl Reader {
             deadline: Deadline::default(),
             view: Mutex::new(Some(view)),
             read_bytes: AtomicU64::new(0),
-            state_bytes: state_bytes.into(),
+            state_bytes: AtomicU64::new(state_bytes),
         }
     }
 
     /// Returns the view for one read, unless the reader was revoked.
     pub(super) fn view(&self) -> DatabaseResult<Arc<OpenView>> {
-        Ok(lock(&self.view).clone().ok_or(REVOKED_MESSAGE)?)
+        match &*lock(&self.view) {
+            Some(view) => Ok(Arc::clone(view)),
+            None => Err(REVOKED_MESSAGE.into()),
+        }
     }
 
     pub(super) fn is_revoked(&self) -> bool {
@@ -136,7 +141,7 @@ impl Reader {
         Ok(buffer.into())
     }
 
-    /// Returns the bytes that it may retain beyond the allowance.
+    /// Returns the bytes that the reader may retain beyond the allowance.
     pub(super) fn credit_bytes(&self) -> u64 {
         self.read_bytes.load(Ordering::Relaxed).min(self.state_bytes.load(Ordering::Relaxed))
     }
@@ -206,7 +211,7 @@ impl Readers {
 
     /// Revokes the readers that retain more than their allowance, and forgets finished ones.
     ///
-    /// Returns whether there were any.
+    /// Returns whether it has revoked any reader.
     pub(super) fn enforce_allowance(&mut self, allowance: Allowance, usable_bytes: Option<u64>) -> bool {
         let previous_revoked_count = self.revoked_count;
         for registration in core::mem::take(&mut self.registrations) {
@@ -217,8 +222,8 @@ impl Readers {
                 (None, _) | (_, None) => 0,
             };
             let retained_bytes = self.written_bytes - registration.written_bytes_at_start;
-            let is_within_allowance = retained_bytes
-                <= allowance.retained_bytes_max.saturating_add(reader.credit_bytes())
+            let retained_bytes_max = allowance.retained_bytes_max.saturating_add(reader.credit_bytes());
+            let is_within_allowance = retained_bytes <= retained_bytes_max
                 && space_decrease_bytes <= allowance.lost_space_bytes_max;
             if !is_within_allowance && !reader.is_revoked() {
                 reader.revoke();

@@ -28,8 +28,10 @@ use self::workload::{Outcomes, Workload};
 use crate::cluster::{Cluster, SoftStateChange, random_node};
 use crate::output::{DEBUG_BUILD_NOTE, Failure};
 
-/// Snapshot thresholds that are never reached, because the audit reads the whole log. Election timeouts keep their defaults, so
-/// that the failover time is the one that users get.
+// These fragments of YAML are appended to each node's configuration file. Election timeouts keep their defaults, so that the
+// failover time is the one that users get.
+
+/// Snapshot thresholds that are never reached, because the audit reads the whole log.
 const NO_SNAPSHOTS_CONFIG: &str = "    snapshot_entries: 1000000000\n    snapshot_bytes: 1000000000000\n";
 /// Shortens the timeouts of the partition controller: after 2.5 s without a heartbeat, a node loses its partition leaderships.
 const PARTITIONING_CONFIG: &str =
@@ -88,6 +90,7 @@ async fn copy_flight_recordings(cluster: &Cluster, directory: &Path) -> Result<(
     let operator = cluster.client(Caller::Operator, CLIENT_TIMEOUT)?;
     std::fs::create_dir_all(directory)?;
     for (node, address) in cluster.addresses_by_node() {
+        // The node writes the file into its own directory, which is on this host.
         let recording = operator.write_flight(&address).await?;
         let copy_path = directory.join(format!("node-{node}.flight"));
         std::fs::copy(&recording.path, &copy_path)?;
@@ -161,10 +164,13 @@ async fn restart_and_catch_up(
 ) -> Result<Duration, Failure> {
     let restarted_at = Instant::now();
     cluster.start_node(node).await?;
-    // Without a minimum, the node must reach the highest index that any node has applied.
-    let min_index = LogIndex::new(0);
-    with_step_timeout("a killed node to catch up", audit::wait_until_applied(operator, cluster, min_index))
-        .await??;
+    // The node must reach the highest index that any node has applied, whatever that is.
+    let no_min_index = LogIndex::new(0);
+    with_step_timeout(
+        "a killed node to catch up",
+        audit::wait_until_applied(operator, cluster, no_min_index),
+    )
+    .await??;
     Ok(restarted_at.elapsed())
 }
 
@@ -239,7 +245,8 @@ async fn wait_for_first_commit(client: Client, survivors: Vec<PeerName>, previou
     loop {
         for survivor in &survivors {
             let reply = client.request(survivor, Request::Propose(Proposal::Command(command.clone()))).await;
-            if matches!(reply, Ok(Reply::Done { at: log_position, .. }) if log_position.term > previous_term)
+            if let Ok(Reply::Done { at: log_position, .. }) = reply
+                && log_position.term > previous_term
             {
                 return Instant::now();
             }

@@ -1,4 +1,4 @@
-//! `topic elect`: elects a leader for partitions whose complete replicas are permanently lost.
+//! `topic elect`: an unclean leader election, for partitions that have permanently lost every replica with all committed records.
 
 use rivven_cluster::id::{NodeId, PartitionEpoch, PartitionId};
 use rivven_cluster::partition::metadata::{
@@ -66,8 +66,8 @@ fn plan_elections(metadata: &Metadata, options: &Options) -> Result<Vec<PlannedE
     let mut elections = Vec::new();
     for (number, partition) in (0..).zip(&topic.partitions) {
         let is_listed = options.partitions.contains(&number);
-        // Without `--partition`, all partitions are selected.
-        if !is_listed && !options.partitions.is_empty() {
+        let is_selected = is_listed || options.partitions.is_empty();
+        if !is_selected {
             continue;
         }
         if let Some(leader) = partition.leader {
@@ -120,11 +120,12 @@ fn choose_leader(
     if let Some(requested_leader) = requested_leader {
         return active_replicas.find(|node| *node == requested_leader);
     }
-    // `false` sorts first. So a replica that was once in sync or eligible wins, and then one that is not just being added.
+    // `false` sorts first. So a replica that was once in sync or eligible wins, and then one that no reassignment is adding.
     active_replicas.min_by_key(|node| {
-        let is_not_last_known_eligible = !partition.doubted.contains(node);
+        // `doubted` is the last known ELR of KIP-966.
+        let was_eligible = partition.doubted.contains(node);
         let is_being_added = partition.adding().any(|added_node| added_node == *node);
-        (is_not_last_known_eligible, is_being_added)
+        (!was_eligible, is_being_added)
     })
 }
 
@@ -137,7 +138,7 @@ async fn propose_elections(client: &Client, elections: &[PlannedElection]) -> Re
             Ok(Outcome::Changed | Outcome::Same) => {
                 println!("partition {}: node {leader} leads", partition.number);
             }
-            // The partition has got a leader since the election was planned.
+            // This refusal means that the partition has a leader, which was elected after the plan was made.
             Err(Refusal::IsEligible(current_leader)) => {
                 println!(
                     "partition {}: node {current_leader} leads, and no record was lost",

@@ -1,4 +1,6 @@
 //! Admits read-only requests, and produces their replies a few at a time. See [`replies`](crate::node::requests::replies).
+//!
+//! [`ReadRequest::State`] is a *query* of the state machine. A *turn* is the node's work for one input or timeout.
 
 use bytes::Bytes;
 
@@ -26,7 +28,7 @@ const ANSWER_BATCH_BYTES_MAX: usize = 64 * 1024;
 impl Core<'_> {
     /// Queues a request until a read index is confirmed and applied, or rejects it.
     pub(in crate::node) fn queue_linearizable_read(&mut self, id: RequestId, request: ReadRequest) {
-        // A state machine that has diverged from the majority answers no queries while other nodes can.
+        // A state machine that has diverged from the majority is *outvoted*. It answers no queries while other nodes can.
         if self.state.verdict.is_outvoted_and_replaceable(&self.cx)
             && matches!(request, ReadRequest::State(..))
         {
@@ -78,9 +80,10 @@ impl Core<'_> {
         let State { reads, metadata_cache, executor, .. } = &self.state;
         let queued_backlog = self.cx.replies.backlog();
         let executor_backlog = executor.read_only_backlog();
+        let metadata_request_count = metadata_cache.readers.len();
         Backlog {
             requests: reads.waiting_count()
-                + metadata_cache.readers.len()
+                + metadata_request_count
                 + queued_backlog.requests
                 + executor_backlog.requests,
             bytes: reads.waiting_bytes() + queued_backlog.bytes + executor_backlog.bytes,
@@ -145,7 +148,7 @@ impl Core<'_> {
 
     /// Sends a reply, and counts it against the limit of this turn.
     fn send_answer(&mut self, id: RequestId, reply: Reply) {
-        // An empty reply counts, too, so that a turn always ends.
+        // `bulk` is the size of the payload. An empty reply counts as one byte, so that a turn always ends.
         let payload_bytes = reply.bulk().max(1);
         self.cx.replies.reply_bytes = self.cx.replies.reply_bytes.saturating_add(payload_bytes);
         self.cx.reply(id, reply);
@@ -206,7 +209,7 @@ impl Core<'_> {
 
     /// Authorizes a read-only call that is about to run on the applied state. If it is denied, rejects it and returns `false`.
     pub(super) fn permit_read_only_call(&mut self, id: RequestId, call: &ReadOnlyCall) -> bool {
-        // The other kind of call is about a proposal, which is authorized when it is appended.
+        // `ReadOnlyCall::Grows` is about a proposal, which is authorized when it is appended.
         let ReadOnlyCall::Query(query) = call else { return true };
         let authorize = &mut |permissions: &Permissions<'_>, query_bytes: &[u8]| {
             self.host.authorize(permissions, ClientPayload::Query(query_bytes))
@@ -218,10 +221,11 @@ impl Core<'_> {
         true
     }
 
-    /// Answers a read-only call. `self.host` calls the state machine, unless the executor has already computed the result.
+    /// Answers a read-only call. `self.host` wraps the state machine, and calls it unless the executor has computed the result.
     pub(super) fn answer_read_only_call(&mut self, id: RequestId, call: ReadOnlyCall) {
         let query = match call {
             ReadOnlyCall::Query(query) => query,
+            // This call asks whether a proposed command would make the state larger.
             ReadOnlyCall::Grows(submitted) => return self.queue_unless_growing(id, submitted),
         };
         let context = query.complete_context(self.query_context());

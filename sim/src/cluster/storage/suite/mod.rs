@@ -48,6 +48,8 @@ pub enum Step {
 }
 
 /// The expected state of a store, and a generator of the random steps that the contract allows in that state.
+///
+/// [`Stream::between`] and [`Stream::below`] exclude their upper bound.
 #[derive(Clone)]
 pub struct StoreModel {
     rng: Stream,
@@ -55,7 +57,7 @@ pub struct StoreModel {
     pub durable: Durable,
     /// Logs of the partitions, with their records, according to the contract.
     pub records: Logs<Bytes>,
-    /// A snapshot that was saved, and to which no batch refers yet.
+    /// The snapshot of the last [`Step::Save`], until a batch refers to it.
     saved_snapshot: Option<Snapshot>,
     step_count: u64,
 }
@@ -85,7 +87,8 @@ const STEPS_PER_COPY: u64 = 8;
 const PROCESS_COUNT: u64 = 6;
 /// Number of steps that fill a store before a sync fails.
 const STEPS_BEFORE_FAILED_SYNC: u64 = 6;
-/// The first crash point. After [`Rig::settle`], no operation is left to interrupt, so only unsynced data is at risk.
+/// The first *crash point*, which is a position among the pending disk operations. After [`Rig::settle`], no operation
+/// is left to interrupt, so only unsynced data is at risk.
 const FIRST_CRASH_POINT: usize = 0;
 
 impl StoreModel {
@@ -157,7 +160,7 @@ impl StoreModel {
         for _ in 0..self.rng.between(1, 6) {
             let partition_number = u32::try_from(self.rng.below(PARTITION_COUNT)).expect("a small number");
             let partition = PartitionId { topic: TOPIC, number: partition_number };
-            // `end` is exclusive. A log that does not exist counts as empty.
+            // `end` is exclusive. A log that does not exist is empty, at offset 0.
             let start = changed_logs.get(partition).map_or(0, |log| log.start().value());
             let end = changed_logs.get(partition).map_or(0, |log| log.end().value());
             let random_offset = Offset::new(self.rng.between(start, end + 1));
@@ -183,7 +186,7 @@ impl StoreModel {
         let record_count = u32::try_from(self.rng.between(1, 4)).expect("a small number");
         let plain_records = vec![Record { key: None, value }; to_usize(record_count)];
         let producer = ProducerId::new(self.rng.below(PRODUCER_COUNT));
-        // Half of the batches are from an idempotent producer.
+        // Half of the batches are from an idempotent producer, whose stamp is its ID and a sequence number.
         let stamp = self.rng.chance(1, 2).then_some(Stamp { producer, sequence: first_offset.value() });
         let epoch = LeaderEpoch::new(self.step_count / STEPS_PER_EPOCH);
         let time = WallSeconds(u32::try_from(self.rng.below(1 << 32)).expect("32 bits"));
@@ -274,9 +277,10 @@ impl StoreModel {
     fn random_snapshot_save(&mut self) -> Step {
         let snapshot_index = self.snapshot_position().index.value();
         let last_index = self.last_position().index.value();
-        // A snapshot from a leader is up to three entries beyond the end of the log.
+        // An index up to `last_index` is that of the node's own snapshot. A leader's is up to three entries beyond it.
         let index = LogIndex::new(self.rng.between(snapshot_index + 1, last_index + 4));
-        let term = self.durable.hard_state.term.max(Term::new(1));
+        let first_term = Term::new(1);
+        let term = self.durable.hard_state.term.max(first_term);
         let membership = Membership::of_voters([node_id(1), node_id(2)]);
         let snapshot = Snapshot {
             at: Position { index, term },
@@ -298,7 +302,7 @@ impl StoreModel {
     }
 }
 
-/// Performs a step on a store, and then lets the store do some maintenance, such as compaction.
+/// Performs a step on a store, and then lets the store do some maintenance (`tidy`), such as compaction.
 ///
 /// # Errors
 ///
@@ -317,7 +321,8 @@ fn crash_rng(seed: u64) -> Stream {
     Seed::new(seed).stream("fate", 0)
 }
 
-/// Performs the next step on a disk without faults, and records it as durable. Returns the step.
+/// Performs the next step on a disk without faults, completes its disk operations (`settle`), and records it as durable.
+/// Returns the step.
 fn perform_next_step<R: Rig>(rig: &R, store: &mut R::Store, model: &mut StoreModel) -> Step {
     let step = model.next_step();
     perform_step(store, &step).expect("a sound disk");
@@ -357,6 +362,7 @@ pub fn check_steps_are_atomic<R: Rig>(seed: u64, step_count: u64) {
             state_after.apply(batch);
         }
         at_each_crash_point(&rig, &step, |disk_copy, store, crash_point| {
+            // `cut` cuts the power.
             disk_copy.cut(crash_point, &mut rng);
             drop(store);
             let mut store =
@@ -433,7 +439,8 @@ fn at_each_crash_point<R: Rig>(rig: &R, step: &Step, mut interrupt: impl FnMut(&
         disk_copy.settle();
         perform_step(&mut store, step).expect("a sound disk");
         // The number of crash points is known only after the step has run.
-        if crash_point >= disk_copy.cuts() {
+        let crash_point_count = disk_copy.cuts();
+        if crash_point >= crash_point_count {
             break;
         }
         interrupt(&disk_copy, store, crash_point);
@@ -480,7 +487,8 @@ pub fn check_writes_survive_restarts<R: Rig>(seed: u64) {
         } else {
             perform_step(&mut store, &step).expect("a sound disk");
         }
-        let crash_point = below(&mut rng, rig.cuts());
+        let crash_point_count = rig.cuts();
+        let crash_point = below(&mut rng, crash_point_count);
         if rng.chance(1, 2) {
             rig.kill(crash_point, &mut rng)
         } else {
@@ -558,6 +566,7 @@ pub fn check_corruption_is_detected<R: Rig>(seed: u64, step_count: u64, corrupti
     let mut refusal_count = 0;
     for corruption_number in 0..corruption_count {
         let disk_copy = rig.copy();
+        // Bit rot flips some stored bits.
         disk_copy.rot(&mut Seed::new(seed).stream("rot", corruption_number));
         match disk_copy.open().and_then(|mut store| store.recover()) {
             Ok(recovered) => assert!(

@@ -31,7 +31,7 @@ pub(super) struct Caller {
     session: Option<Arc<ClientSession>>,
     /// The join tokens that this caller has created.
     pub(super) tokens: Vec<JoinToken>,
-    /// The last number that [`Caller::next_unique_number`] has returned.
+    /// The last number that [`next_unique_number`](Self::next_unique_number) has returned.
     last_unique_number: u32,
 }
 
@@ -39,8 +39,8 @@ impl Caller {
     pub(super) fn new(actor: Actor, is_operator: bool, manager: Option<Arc<PartitionManager>>) -> Caller {
         let client = open_client(&actor, is_operator);
         // The first range is skipped, so that all numbers are large.
-        let last_unique_number =
-            u32::try_from(actor.program_id + 1).expect("a run has few programs") * NUMBERS_PER_PROGRAM;
+        let range_index = u32::try_from(actor.program_id + 1).expect("a run has few programs");
+        let last_unique_number = range_index * NUMBERS_PER_PROGRAM;
         Caller {
             actor,
             client,
@@ -69,6 +69,7 @@ impl Caller {
     /// Returns the partition manager, or `None` if it cannot be opened now.
     pub(super) async fn manager(&mut self) -> Option<Arc<PartitionManager>> {
         if self.manager.is_none() {
+            // A new manager fetches metadata that is at least as recent as what the cluster has committed now.
             self.manager_index_min = self.actor.progress().commit_index;
             let virtual_nodes = self.actor.pick([1, 16, 128]).expect("there are three");
             let settings = PartitionSettings { virtual_nodes, ..PartitionSettings::default() };
@@ -102,7 +103,8 @@ impl Caller {
 
     /// Checks the result of a call that only operators may make, and returns its value if it has succeeded.
     ///
-    /// Reports a violation if the call was forbidden to an operator, or has succeeded for another client.
+    /// [`Actor::require`] reports a violation, with its second argument as the evidence, if the call was forbidden to an
+    /// operator or has succeeded for another client.
     #[track_caller]
     pub(super) fn check_privileged<T: Debug, E: Display>(&self, result: Result<T, E>) -> Option<T> {
         if self.is_operator

@@ -1,4 +1,6 @@
 //! Faults and checks, in the pure world, for the database in which a state machine keeps its state on disk.
+//!
+//! `node` is the number of a host, from 1, and `host_index` is its position in `World::hosts`. The roster has the node's ID.
 
 use core::ops::Range;
 
@@ -46,14 +48,17 @@ impl<A: Application> World<A> {
         self.kill_process(node);
         let database = &mut self.host(node).disk.database;
         database.replace(image);
-        database.may_be_foreign |= substitute == Substitute::Foreign;
+        if substitute == Substitute::Foreign {
+            database.may_be_foreign = true;
+        }
         self.checkers.on_database_replaced(self.roster.id(node));
         self.effects.record(fault_window.id, FaultKind::WrongDatabase);
         self.start_soon(node);
     }
 
-    /// Checks that a node that has once had a complete state could be recovered as the only member, wherever its
-    /// last process has crashed. The check runs on a copy of the database.
+    /// Checks that a forced recovery could continue with this node alone, if the node has ever had a complete state.
+    ///
+    /// This must hold at whatever point its last process has crashed. The check runs on a copy of the database.
     pub(super) fn check_database_allows_recovery(&mut self, node: u64, app_release: u16, durable: &Durable) {
         let database = &self.hosts[index_of(node)].disk.database;
         if !database.must_have_state || durable.snapshot.is_none() {
@@ -96,7 +101,8 @@ impl<A: Application> World<A> {
             // counts, even though it still reports the problem for a while.
             let is_out_of_space =
                 health.problems.iter().any(|problem| matches!(problem, Problem::NoRoomForState { .. }));
-            if is_out_of_space && host.disk.database.enlarged_capacity.is_none() {
+            let was_enlarged = host.disk.database.enlarged_capacity.is_some();
+            if is_out_of_space && !was_enlarged {
                 hosts_out_of_space.push(host_index);
             } else {
                 fetched_bytes += health.state_bytes_fetched.unwrap_or(0);
@@ -136,7 +142,7 @@ impl<A: Application> World<A> {
         let old_row_bytes = self.row_bytes(host_index)?;
         let device = &self.hosts[host_index].disk.database.device;
         let overhead_bytes = device.used_bytes().saturating_sub(old_row_bytes);
-        // The node holds back some space in this file, which may not exist.
+        // The node reserves some space in this file, which may not exist. `attach` returns a new handle of the device.
         let reserve_file = device.attach().files().open("state.reserve");
         let reserve_bytes = reserve_file.and_then(|file| file.length()).unwrap_or(0);
         let growth_bytes = new_row_bytes.saturating_sub(old_row_bytes);
@@ -152,7 +158,7 @@ impl<A: Application> World<A> {
             return None;
         }
         let database = host.node()?.state_machine().stored()?;
-        let (.., rows) = database.contents()?;
+        let (_call_count, _last_index, rows) = database.contents()?;
         Some(rows.iter().map(|(key, value)| to_u64(key.len() + value.len())).sum())
     }
 
@@ -160,8 +166,8 @@ impl<A: Application> World<A> {
     fn foreign_database(&mut self, fault_window: &Window) -> DatabaseImage {
         let mut disk = DatabaseDisk::default();
         let mut client_memory = A::Memory::default();
-        let first_release = 1;
-        let Ok(mut state_machine) = disk.open(&self.app, first_release) else {
+        let first_app_release = 1;
+        let Ok(mut state_machine) = disk.open(&self.app, first_app_release) else {
             return DatabaseImage::default();
         };
         let rng = self.choices.stream(Draw::Fault, fault_stream_key(fault_window.id));
@@ -170,6 +176,7 @@ impl<A: Application> World<A> {
         let stride = *pick(rng, &[1, 1000]);
         for call_number in FOREIGN_CALL_NUMBERS {
             let ticket = Ticket { client: 1, operation: call_number };
+            // The application generates a random call of a client. Only commands change the database.
             if let Call::Command(command) = self.app.call(&mut client_memory, ticket, rng) {
                 let log_index = LogIndex::new(call_number * stride);
                 state_machine.apply_in(&Context::new(log_index, FEATURE_LEVEL), &command);

@@ -30,7 +30,7 @@ use crate::kit::runtime::choice::Draw;
 use crate::kit::trace::Record;
 use crate::reachable;
 
-/// ID of the request that sets the priority of a node. It is far above the IDs of clients, so its reply is dropped.
+/// ID of the request that sets a node's election priority. It is far above the IDs of clients, so its reply is dropped.
 const PRIORITY_REQUEST: RequestId = RequestId::new(1 << 58);
 
 // Ranges of the delay before a process starts again, in milliseconds.
@@ -45,10 +45,10 @@ const HALT_RESTART_DELAY_MILLIS: Range<u64> = 100..1000;
 const CLOSE_DETECTION_MILLIS: Range<u64> = 5..20;
 const CRASH_DETECTION_MILLIS: Range<u64> = 5..2000;
 
-/// Checks whether a node has a snapshot with the rules, which name the application of its cluster.
+/// Checks whether a node has a snapshot with the *rules*: the name and the version of its cluster's state machine.
 fn has_snapshot_with_rules(durable: &Durable) -> bool {
     let Some(snapshot) = &durable.snapshot else { return false };
-    ClusterState::restore(&snapshot.state).is_ok_and(|(state, _)| state.rules().is_some())
+    ClusterState::restore(&snapshot.state).is_ok_and(|(cluster_state, _)| cluster_state.rules().is_some())
 }
 
 impl<A: Application> World<A> {
@@ -108,8 +108,10 @@ impl<A: Application> World<A> {
         let is_wrong_program_without_rules = host.has_wrong_program && !has_snapshot_with_rules(&durable);
         let local_now = host.clock.local_time(now);
         let has_custom_driver = self.scenario.shape.has_custom_driver;
+        // A minimal driver is a custom one that skips its optional duties.
         let has_minimal_driver = has_custom_driver && seed.stream("driver", 0).chance(1, 3);
         let mut options = StartOptions::default();
+        // *Founding* is the bootstrap of a new cluster.
         options.founding = self.roster.bootstrap_policy(original_host);
         let arguments = StartArguments {
             options,
@@ -281,7 +283,7 @@ impl<A: Application> World<A> {
         self.checkers.on_start_refused(self.roster.id(node), error);
     }
 
-    /// Records that the program of a node does not support the rules in force.
+    /// Records that the program of a node does not support the active version of the state machine.
     fn on_unsupported_rules(&mut self, node: u64, error: &OtherRules) {
         let was_downgraded = self.roster.was_downgraded(self.original_host(node), self.now / MILLISECOND);
         self.checkers.on_unsupported_rules(self.roster.id(node), was_downgraded, &error.to_string());
@@ -307,7 +309,8 @@ impl<A: Application> World<A> {
             Halt::Removed => self.roster.retire(node),
             Halt::Superseded(_) => {
                 reachable!(self.coverage, Superseded);
-                // The node must never start again, unless its failed disk could not record that it is superseded.
+                // The cluster was recovered without this node. It must never start again, unless its failed disk could not
+                // record that.
                 self.host(node).is_superseded = !self.host(node).has_write_failed;
             }
             Halt::OtherRules(_) if self.host(node).has_wrong_program => self.on_wrong_program_detected(node),
@@ -369,7 +372,8 @@ impl<A: Application> World<A> {
     /// Ends the process of a node after the last task of its store.
     pub(super) fn end_process_gracefully(&mut self, node: u64) {
         if !self.runs_old_release(node)
-            && let Some(task) = self.remove_process(node).and_then(Process::finish)
+            && let Some(process) = self.remove_process(node)
+            && let Some(task) = process.finish()
         {
             // No node is left to receive the result.
             drop(self.host(node).disk.run(task));
@@ -381,10 +385,11 @@ impl<A: Application> World<A> {
     fn remove_process(&mut self, node: u64) -> Option<Process<A::Machine>> {
         let process = self.host(node).process.take()?;
         self.coverage.hit_many(Mark::ReadByLease, process.reads_by_lease());
+        // The picture is the timeline that a report shows.
         self.trace.draw(|picture| picture.add_node_stop(self.now, node));
         self.disconnect(node, &process);
         let host = self.host(node);
-        // The next process does not wait for the work of this one.
+        // The next process does not wait for the work of this one: time 0 has always passed.
         host.busy_until = 0;
         let lost_events = host.deferred_events.take().unwrap_or_default();
         if host.is_paused {

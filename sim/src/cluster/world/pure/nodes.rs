@@ -58,6 +58,7 @@ impl<A: Application> World<A> {
         let local_now = host.clock.local_time(world_now);
         let Some(process) = &mut host.process else { return };
         if let Some(input) = driver_input.observed() {
+            // `HandOver` requests a leadership transfer.
             let is_transfer_request = matches!(
                 input,
                 Input::Request { from: Caller::Operator, request: Request::HandOver { .. }, .. }
@@ -159,6 +160,7 @@ impl<A: Application> World<A> {
                     self.pass_input(node, input);
                 }
             }
+            // The node has no further output for now, which its flight recorder must learn.
             DriverAction::Settled => {
                 if let Some(process) = &mut self.host(node).process {
                     process.record_settled();
@@ -167,8 +169,8 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Observes the output that stands for a task or a job, if it has one. It can trigger a targeted fault, but is
-    /// never lost.
+    /// Observes the output that represents a store task or a background job to the checkers, if there is one. That output can
+    /// trigger a targeted fault, but the fault never drops it.
     fn observe_task_or_job(&mut self, node: u64, output: Option<&Output>) {
         if let Some(output) = output {
             self.observe_output(node, output);
@@ -187,7 +189,10 @@ impl<A: Application> World<A> {
     fn carry_out_output(&mut self, node: u64, output: Output, unreachable_peer_ids: &mut Vec<u64>) {
         match output {
             // Only a node of an earlier release has these four outputs. It does the work itself, on its own files.
-            Output::Write(batch) => self.begin_write(node, &batch, None),
+            Output::Write(batch) => {
+                let store_task = None;
+                self.begin_write(node, &batch, store_task);
+            }
             Output::BuildSnapshot | Output::Read { .. } => {}
             Output::SaveSnapshot(_) => self.deliver_after_disk_delay(node, Input::SnapshotSaved),
             Output::Send { to, message } => {
@@ -199,6 +204,7 @@ impl<A: Application> World<A> {
             Output::Dial(name) => self.schedule_dial(node, Address::of(&name)),
             Output::HangUp(name) => self.hang_up(node, Address::of(&name)),
             Output::Gossip(output) => self.carry_out_gossip(node, output),
+            // The node's Raft role, term or leader has changed.
             Output::Event(NodeEvent::Standing(soft_state)) => {
                 if soft_state.role == Role::Leader {
                     self.on_elected(node, soft_state.term);
@@ -215,7 +221,7 @@ impl<A: Application> World<A> {
                 reachable!(self.coverage, SnapshotRepaired);
                 self.host(node).disk.on_snapshot_repaired(index);
             }
-            // A hung disk withholds the result of a write, so the node is right to report that it is missing.
+            // A hung disk withholds the result of a write, so the node is right to report that the result is missing.
             Output::Event(NodeEvent::DutyViolated { duty: PASS_RESULTS_DUTY, .. })
                 if self.has_overdue_write(node) => {}
             Output::Event(NodeEvent::DutyViolated { reason, .. }) => {

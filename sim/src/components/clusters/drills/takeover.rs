@@ -1,7 +1,8 @@
-//! Detects a *takeover*: a test system has the address or the ID of a member of production that is not running.
+//! Detects a *takeover*: a test system has the address or the ID of a stopped member of the production cluster.
 //!
-//! A test system is a later generation of production, so the other members must then take it for their successor, and halt.
-//! The exception is a system that has coexisted with the running member for long enough to be *recognized* as a mere copy.
+//! A *test system* is made from a backup of production, so it is a later generation of the same cluster. After a takeover, the
+//! other members must take it for their successor, and halt. The exception is a system that has coexisted with the running
+//! member for long enough to be *recognized* as a mere copy.
 //!
 //! The model inspects the hosts directly, so it does not depend on what the nodes believe.
 
@@ -23,7 +24,7 @@ const COEXISTENCE_MIN: Duration = Duration::from_secs(3);
 struct TestSystem {
     /// Its cluster ID and generation.
     lineage: Lineage,
-    /// Whether it was made by the `recover` command. Unlike `restore`, that keeps the identity of the member.
+    /// Whether its node has the ID of the member that it was copied from. `recover` keeps the ID, and `restore` does not.
     is_recovered: bool,
     /// For each member, how long production has seen this system while the member ran.
     ///
@@ -51,7 +52,7 @@ impl TakeoverModel {
         });
     }
 
-    /// Resets the coexistence times of all other members.
+    /// Resets the coexistence times of all members except `member`.
     pub(super) fn reset_coexistence_except(&mut self, member: NodeId) {
         for system in &mut self.test_systems {
             system.coexistence.retain(|id, _| *id == member);
@@ -85,8 +86,9 @@ impl TakeoverModel {
             self.directory.clone_from(fleet.node(leader_host).cluster_state().directory());
         }
         for system in &mut self.test_systems {
-            // An independent test system has its own cluster ID, so it cannot supersede production.
-            if !system.lineage.continues(&production_lineage) {
+            // Only the same cluster ID, in the same generation or a later one, can supersede production.
+            let may_supersede_production = system.lineage.continues(&production_lineage);
+            if !may_supersede_production {
                 continue;
             }
             let system_hosts = fleet.hosts_with_lineage(system.lineage);
@@ -105,6 +107,7 @@ impl TakeoverModel {
                     };
                 }
                 let listed_address = self.directory.find(*member).map(|record| &record.address);
+                // Each host has a fixed address.
                 let has_member_address =
                     |host: &HostNumber| host == member_host || listed_address == Some(&address(*host));
                 let occupies_member_place =
