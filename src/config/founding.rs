@@ -3,12 +3,12 @@
 //! | Evidence | Place | Effect |
 //! |---|---|---|
 //! | the founding record, which `init` writes | the store | The node bootstraps a cluster only if it has this record. |
-//! | [`ENROLLED_COMMENT`] | `node.yaml` | The node needs the record, even if only that file and the certificates were put back. |
+//! | [`ENROLLED_COMMENT`] | `node.yaml` | The node needs the record, even if its directory was rebuilt from only `node.yaml` and the certificates. |
 //! | the node's ID | the marker file `enrolled` | The node has been a member, so a founding record can only be a stale copy. |
 //! | [`FOUNDED_COMMENT`] | `authority/ca.pem` | `init` refuses the CA. |
 //!
-//! Earlier releases ignore the comments and accept the record. If one of them has set up the directory, the node writes the
-//! record when it starts. It only warns of a missing comment, because a tool may manage those files.
+//! Earlier releases ignore the comments and accept the record. If an earlier release has set up the directory, the node writes
+//! the record when it starts. A missing comment causes only a warning, because a tool may manage `node.yaml` and `ca.pem`.
 //!
 //! `run --found` needs no record, but refuses a directory whose marker shows that its node has been a member.
 #![expect(clippy::disallowed_methods, reason = "this reads the files of a node")]
@@ -28,7 +28,7 @@ use crate::storage::folder::folder_error;
 use crate::storage::segments::{has_unused_store, is_store_file};
 
 impl NodeFile {
-    /// Returns what entitles this node to bootstrap a cluster.
+    /// Returns when this node may bootstrap a cluster: always, never, or only with a founding record.
     pub(super) fn bootstrap_policy(&self) -> Founding {
         let is_set_up_by_cli = || self.has_enrolled_comment || self.is_in_node_directory();
         let forces_bootstrap = self.founds;
@@ -46,7 +46,7 @@ impl NodeFile {
         if self.bootstrap_policy() == Founding::Unrestricted { None } else { self.lineage() }
     }
 
-    /// Returns whether this is the `node.yaml` of a [`NodeFolder`](super::NodeFolder), as opposed to a file written by hand.
+    /// Returns whether this is the `node.yaml` of a [node directory](super::NodeFolder), as opposed to a file written by hand.
     fn is_in_node_directory(&self) -> bool {
         self.path.ends_with(CONFIG_FILE) && self.path.with_file_name(MARKER_FILE).exists()
     }
@@ -58,6 +58,8 @@ impl NodeFile {
     }
 
     /// Returns whether `init` has set this node up, and it has not bootstrapped its cluster yet.
+    ///
+    /// Only `init` writes [`FIRST_TOKEN_FILE`], the request to register the cluster's first join token.
     pub(super) fn is_new_first_node(&self) -> bool {
         self.is_in_node_directory()
             && self.path.with_file_name(FIRST_TOKEN_FILE).exists()
@@ -88,6 +90,7 @@ impl NodeFile {
     /// * `data_dir` was changed after `init`, so the record has to move.
     /// * The `init` of an earlier release wrote no record.
     pub(super) fn ensure_founding_record(&self, cluster: &ClusterName) -> Result<(), StorageError> {
+        // `runnable` has the settings with their defaults applied.
         let data_dir = &self.runnable.data_dir;
         if !self.is_new_first_node() || !lacks_store(data_dir) {
             return Ok(());
@@ -95,14 +98,14 @@ impl NodeFile {
         let original_data_dir = self.path.with_file_name(DATA_DIR);
         let must_move_record = has_unused_store_at(&original_data_dir);
         if must_move_record {
-            clear_store(&SystemFolder::claim(&original_data_dir)?)?;
+            let locked_folder = SystemFolder::claim(&original_data_dir)?;
+            clear_store(&locked_folder)?;
         }
         let is_from_earlier_release = !self.has_enrolled_comment;
         if must_move_record || is_from_earlier_release {
-            write_founding_record(
-                &SystemFolder::claim(data_dir)?,
-                &Owner { cluster: cluster.clone(), node: self.settings.node_id },
-            )?;
+            let locked_folder = SystemFolder::claim(data_dir)?;
+            let owner = Owner { cluster: cluster.clone(), node: self.settings.node_id };
+            write_founding_record(&locked_folder, &owner)?;
         }
         Ok(())
     }
@@ -110,14 +113,16 @@ impl NodeFile {
 
 /// Returns whether a data directory has a store to which no node has written. It may hold the founding record.
 pub(super) fn has_unused_store_at(data_dir: &Path) -> bool {
-    SystemFolder::look(data_dir).is_ok_and(|folder| has_unused_store(&folder))
+    let Ok(read_only_folder) = SystemFolder::look(data_dir) else { return false };
+    has_unused_store(&read_only_folder)
 }
 
 /// Writes the founding record. The directory must have no store, or an unused one.
 pub(super) fn write_founding_record(data_folder: &SystemFolder, owner: &Owner) -> Result<(), StorageError> {
     clear_store(data_folder)?;
     let salt = draw_segment_salt().map_err(|error| folder_error(data_folder, &error))?;
-    SegmentStorage::open(data_folder.share(), owner, salt)?.write(&Durable::founding_record(owner.node))
+    let cloned_handle = data_folder.share();
+    SegmentStorage::open(cloned_handle, owner, salt)?.write(&Durable::founding_record(owner.node))
 }
 
 /// Returns a random salt for the segments of a new store.

@@ -7,6 +7,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::logarithm::{self, FIXED_POINT_ONE};
+use super::member::NO_ZONE;
 use super::message::METADATA_MAX;
 use crate::base::id::{ClusterName, NodeId, PeerName};
 use crate::base::primitives::{saturating_u32, saturating_u64, to_u64, to_usize};
@@ -19,7 +20,7 @@ const DEFAULT_DATAGRAM_BYTES_MAX: usize = 1160;
 
 /// Minimum protocol period.
 const PERIOD_MIN: Duration = Duration::from_millis(10);
-/// Maximum of the counts and factors in [`Timing`].
+/// Upper limit for each count and factor in [`Timing`].
 const COUNT_MAX: u32 = 64;
 
 /// Maximum number of times that an update is sent.
@@ -71,7 +72,7 @@ impl Config {
             cluster,
             address,
             boot,
-            zone: 0,
+            zone: NO_ZONE,
             metadata: Vec::new(),
             seeds: Vec::new(),
             timing: Timing::LAN,
@@ -247,8 +248,9 @@ impl Timing {
     /// Returns the shortest suspicion timeout in a cluster of `member_count` members.
     pub(super) fn min_suspicion_timeout(&self, member_count: usize) -> Duration {
         self.suspicion_min.unwrap_or_else(|| {
-            let fixed_point_factor =
-                u64::from(self.suspicion_alpha) * logarithm::log10(to_u64(member_count)).max(FIXED_POINT_ONE);
+            // α · max(1, log10 n), in fixed point.
+            let size_factor = logarithm::log10(to_u64(member_count)).max(FIXED_POINT_ONE);
+            let fixed_point_factor = u64::from(self.suspicion_alpha) * size_factor;
             scale_duration(self.period, fixed_point_factor)
         })
     }
@@ -256,6 +258,7 @@ impl Timing {
     /// Returns the longest suspicion timeout in a cluster of `member_count` members. It applies until another member
     /// confirms the suspicion.
     pub(super) fn max_suspicion_timeout(&self, member_count: usize) -> Duration {
+        // A β of 0 counts as 1, so that the longest timeout is never below the shortest.
         self.min_suspicion_timeout(member_count).saturating_mul(self.suspicion_beta.max(1))
     }
 
@@ -272,6 +275,7 @@ impl Timing {
 
     /// Returns how many times an update is sent in a cluster of `member_count` members.
     pub(super) fn transmissions_max(&self, member_count: usize) -> u8 {
+        // λ · ceil(log10(n + 1)). The second factor is the number of decimal digits of n.
         let transmissions = self.retransmit.saturating_mul(logarithm::decimal_digits(to_u64(member_count)));
         u8::try_from(transmissions.clamp(1, TRANSMISSIONS_MAX)).expect("it is at most 60")
     }
@@ -280,7 +284,9 @@ impl Timing {
     ///
     /// It grows by one `sync_interval` each time that the cluster doubles beyond [`UNSCALED_SYNC_MEMBERS_MAX`].
     pub(super) fn scaled_sync_interval(&self, member_count: usize) -> Duration {
-        let doublings = member_count.div_ceil(UNSCALED_SYNC_MEMBERS_MAX).next_power_of_two().ilog2();
+        let size_ratio = member_count.div_ceil(UNSCALED_SYNC_MEMBERS_MAX);
+        // ceil(log2(size_ratio))
+        let doublings = size_ratio.next_power_of_two().ilog2();
         self.sync_interval.saturating_mul(1 + doublings)
     }
 }
@@ -299,9 +305,10 @@ pub struct Caution {
     pub buddy: bool,
     /// After a pause of this process, discard the probe in progress and extend all suspicions.
     pub stall: bool,
-    /// During an indirect probe, also ping the target over a stream.
+    /// During an indirect probe, also ping the target over a reliable stream, in case only datagrams are lost.
     pub stream_ping: bool,
-    /// Give a member the chance to refute a report of its death before the report is accepted.
+    /// Give a member the chance to refute a report of its death before the report is accepted. This also enables grace periods,
+    /// and the final notice to a suspect shortly before its timeout.
     pub doubt: bool,
 }
 

@@ -42,7 +42,7 @@ use crate::base::time::Instant;
 /// Minimum number of simultaneous suspects at which an answer by one of them grants the others a grace period.
 const GRACE_SUSPECTS_MIN: usize = 3;
 
-/// A free slot among the hashes of the accusers.
+/// An unused element of [`Suspicion::accusers`], which holds the hashes of the accusers.
 const NO_ACCUSER: u16 = 0;
 
 impl TimeoutRange {
@@ -71,7 +71,7 @@ impl TimeoutRange {
     }
 }
 
-/// Returns the milliseconds from `started_at` to `until`, rounded up, and at least 1.
+/// Returns the milliseconds from `started_at` to `until`, rounded up. They are at least 1, so that an `Option` of them stays small.
 fn millis_between(started_at: Instant, until: Instant) -> NonZeroU32 {
     let millis = until.saturating_since(started_at).as_nanos().div_ceil(1_000_000);
     NonZeroU32::new(saturating_u32(millis)).unwrap_or(NonZeroU32::MIN)
@@ -80,7 +80,8 @@ fn millis_between(started_at: Instant, until: Instant) -> NonZeroU32 {
 impl Suspicion {
     /// Returns whether this accuser would shorten the timeout.
     fn is_new_confirmation(&self, accuser_hash: u16) -> bool {
-        let is_fully_confirmed = self.confirmation_count() >= usize::from(self.timeout_range.confirmations);
+        let required_count = usize::from(self.timeout_range.confirmations);
+        let is_fully_confirmed = self.confirmation_count() >= required_count;
         !is_fully_confirmed && !self.accusers.contains(&accuser_hash)
     }
 
@@ -95,8 +96,8 @@ impl Suspicion {
         if let Some(grace_until_ms) = self.grace_until_ms {
             timeout = timeout.max(Duration::from_millis(grace_until_ms.get().into()));
         }
-        if let Some(held_until_ms) = self.held_until {
-            timeout = timeout.max(Duration::from_millis(held_until_ms.get().into()));
+        if let Some(mass_suspicion_end_ms) = self.held_until {
+            timeout = timeout.max(Duration::from_millis(mass_suspicion_end_ms.get().into()));
         }
         self.started_at + timeout
     }
@@ -181,7 +182,7 @@ impl SuspicionSlab {
 
     fn remove(&mut self, index: MemberIndex) -> Option<Suspicion> {
         let slot = self.slot(index)?;
-        // The last entry moves into the slot that becomes free.
+        // `swap_remove` moves the last entry into the freed slot. `freed_slot` is `slot` as a `u32`.
         let freed_slot = core::mem::replace(&mut self.slots[index.as_usize()], Self::NO_SLOT);
         let (_, suspicion) = self.entries.swap_remove(slot);
         if let Some((moved_index, _)) = self.entries.get(slot) {
@@ -271,8 +272,8 @@ impl Suspicions {
         if is_new {
             self.modify(index, |suspicion| {
                 suspicion.latest_accuser = accuser;
-                let free_slot = suspicion.accusers.iter_mut().find(|slot| **slot == NO_ACCUSER);
-                *free_slot.expect("each confirmation that counts has a slot") = accuser_hash;
+                let unused_element = suspicion.accusers.iter_mut().find(|hash| **hash == NO_ACCUSER);
+                *unused_element.expect("each confirmation that counts has a slot") = accuser_hash;
             });
         }
         is_new
@@ -282,20 +283,20 @@ impl Suspicions {
     ///
     /// The timeout drops to the minimum, but the first such report grants a grace period until `grace_until`.
     ///
-    /// Returns whether this was the first report.
+    /// Returns whether this report has granted the grace period, which a suspect gets only once.
     pub(super) fn shorten_on_dead_claim(&mut self, index: MemberIndex, grace_until: Instant) -> bool {
         let Some(suspicion) = self.by_member.get(index) else { return false };
-        let is_first_report = suspicion.grace_until_ms.is_none();
+        let grants_grace_period = suspicion.grace_until_ms.is_none();
         self.modify(index, |suspicion| {
-            if is_first_report {
-                // The grace period must not extend the timeout. After a crash, all members time out shortly after each
-                // other, and the reports of the first ones would delay the others.
+            if grants_grace_period {
+                // The grace period must not extend the timeout. After a member crashes, its suspicion times out on all others
+                // at about the same time, and the earliest reports would delay the remaining timeouts.
                 let grace_end = grace_until.min(suspicion.timeout_at());
                 suspicion.grace_until_ms = Some(millis_between(suspicion.started_at, grace_end));
             }
             suspicion.timeout_range.max_ms = suspicion.timeout_range.min_ms;
         });
-        is_first_report
+        grants_grace_period
     }
 
     /// Shortens a suspicion to end at `until`, but not below the minimum timeout or before a mass suspicion ends.
@@ -359,7 +360,8 @@ impl Suspicions {
     /// another final notice.
     pub(super) fn hold_until(&mut self, until: Instant) {
         self.modify_all(|suspicion| {
-            if suspicion.cause == Cause::Silence {
+            let has_failed_probe = suspicion.cause == Cause::Silence;
+            if has_failed_probe {
                 suspicion.held_until = Some(millis_between(suspicion.started_at, until));
                 suspicion.is_notified = false;
             }

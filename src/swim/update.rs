@@ -4,7 +4,8 @@
 //! about this member itself are not checked but [refuted](super::own).
 //!
 //! An *accusation* is a Suspect, Dead or Left claim. A claim is *first-hand* if its sender is the member that it is about,
-//! and *forwarded* otherwise.
+//! and *forwarded* otherwise. Its [`Epoch`] is SWIM's incarnation number. A *tombstone* keeps a member that is dead or has left in
+//! the table for some time, so that older claims do not revive it.
 
 use core::time::Duration;
 
@@ -17,7 +18,7 @@ use super::{Event, Swim, Target};
 use crate::base::id::NodeId;
 use crate::base::time::Instant;
 
-/// Number of tombstones that may be kept however few members are live.
+/// Number of tombstones that may be kept even in a small cluster.
 const TOMBSTONE_CAPACITY_MIN: usize = 4096;
 /// Number of tombstones that may be kept for each live member.
 const TOMBSTONES_PER_MEMBER: usize = 4;
@@ -71,9 +72,10 @@ impl Swim {
         let known_index = self.table.find(record.id);
         let known_epoch = known_index.map(|index| self.table.entry(index).epoch);
         // A forwarded claim may be forged, with an epoch that the member could never exceed. It therefore has to pass
-        // the same strict check as an accusation.
-        let is_forwarded = !is_first_hand;
-        if !record.epoch.is_plausible(is_forwarded, known_epoch, self.wall) || !record.has_address() {
+        // the same strict check against the wall clock as an accusation.
+        let needs_strict_check = !is_first_hand;
+        let is_epoch_plausible = record.epoch.is_plausible(needs_strict_check, known_epoch, self.wall);
+        if !is_epoch_plausible || !record.has_address() {
             self.stats.implausible += 1;
             return;
         }
@@ -112,6 +114,7 @@ impl Swim {
         match old_state {
             State::Alive => {}
             State::Suspect => {
+                // The suspect has refuted the suspicion.
                 self.emit(Event::Cleared(record.id));
                 self.on_suspect_answered();
             }
@@ -174,8 +177,9 @@ impl Swim {
                     self.broadcasts.enqueue(&self.table, index);
                 }
             }
+            // The table lacks the suspect, so anti-entropy has to complete it.
             (Verdict::Incomplete, _) => self.syncing.record_unknown_member(),
-            // Of these, a Suspect claim can only get `Ignore`.
+            // Only `Ignore` occurs here: `Doubt` is for Dead claims, and the other two need a known member.
             (Verdict::Ignore | Verdict::Doubt, _) | (Verdict::Accept | Verdict::Confirm, None) => {}
         }
     }
@@ -199,9 +203,15 @@ impl Swim {
         let id = entry.id();
         let old_state = entry.state;
         let zone = self.table.zone(index);
-        let held_until = if cause == Cause::Silence { self.update_mass_suspicion(zone) } else { None };
-        let accusation =
-            Accusation { by: accuser, cause, zone, timeout_range: self.timeout_range(cause), held_until };
+        let has_failed_probe = cause == Cause::Silence;
+        let mass_suspicion_end = if has_failed_probe { self.update_mass_suspicion(zone) } else { None };
+        let accusation = Accusation {
+            by: accuser,
+            cause,
+            zone,
+            timeout_range: self.timeout_range(cause),
+            held_until: mass_suspicion_end,
+        };
         let now_seconds = self.now_seconds();
         self.table.set_state_and_epoch(index, State::Suspect, epoch, now_seconds, &mut self.rngs.order);
         self.suspicions.begin(index, accusation, self.now);
@@ -247,7 +257,7 @@ impl Swim {
                 }
             }
             (Verdict::Accept, None) => self.insert_tombstone(id, epoch, State::Dead),
-            // The member is alive in the table. It may refute the claim first, unless that safeguard is disabled.
+            // `Doubt`: the member is alive in the table. It gets the chance to refute the claim, unless `caution.doubt` is off.
             (Verdict::Doubt, Some(index)) if !self.config.caution.doubt => {
                 self.mark_dead_or_left(index, State::Dead, epoch);
             }
@@ -263,17 +273,19 @@ impl Swim {
     /// malicious member could kill any member by sending a Suspect and a Dead claim together, and stale Dead claims from
     /// a network partition would arrive before the refutations.
     fn delay_dead_claim(&mut self, index: MemberIndex, epoch: Epoch) -> bool {
-        if self.table.entry(index).state != State::Suspect || !self.config.caution.doubt {
+        let is_delay_enabled = self.config.caution.doubt;
+        if self.table.entry(index).state != State::Suspect || !is_delay_enabled {
             return false;
         }
         if epoch > self.table.entry(index).epoch {
+            // The suspicion restarts with the new epoch. With this cause, it has the minimum timeout.
             let accuser = self.config.id;
             self.begin_suspicion(index, epoch, accuser, Cause::PossiblyGone);
             return true;
         }
         let grace_until = self.now + self.period();
-        let is_first_report = self.suspicions.shorten_on_dead_claim(index, grace_until);
-        if is_first_report {
+        let has_granted_grace = self.suspicions.shorten_on_dead_claim(index, grace_until);
+        if has_granted_grace {
             self.queue_accusation(self.table.entry(index).id(), epoch);
         }
         true
@@ -320,6 +332,7 @@ impl Swim {
         if !state.is_live() || epoch < known_epoch || is_already_reported {
             return;
         }
+        // This counts the forwarded Left claims that start a suspicion.
         self.stats.hearsay_goodbyes += 1;
         self.begin_suspicion(index, epoch, sender_id, Cause::ReportedLeft);
     }
@@ -369,7 +382,7 @@ impl Swim {
         self.evict_excess_tombstones();
     }
 
-    /// Stores a Dead or Left claim about an unknown member, so that older claims do not revive it.
+    /// Stores a Dead or Left claim about an unknown member, and gossips it.
     fn insert_tombstone(&mut self, id: NodeId, epoch: Epoch, state: State) {
         if self.table.len() >= self.config.members_max {
             self.stats.table_full += 1;

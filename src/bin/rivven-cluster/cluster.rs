@@ -33,7 +33,7 @@ const PORTS: Range<u64> = 20_000..32_000;
 /// Time limit for the first election. It suffices even under a profiler.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Role, term and leader that a node printed.
+/// A new role, term or leader (Raft's *soft state*) that a node has printed.
 pub struct SoftStateChange {
     pub node: u64,
     pub soft_state: SoftState,
@@ -69,7 +69,7 @@ impl Cluster {
         Cluster::start_program(&std::env::current_exe()?, parent_dir, extra_config).await
     }
 
-    /// Starts nodes of any build, like [`Cluster::start`]. `program` is the path of its executable.
+    /// Starts nodes like [`Cluster::start`], but with the executable at `program`, which may be another build.
     pub async fn start_program(
         program: &Path,
         parent_dir: &Path,
@@ -120,7 +120,7 @@ impl Cluster {
     pub async fn start_node(&mut self, node: u64) -> Result<(), Failure> {
         let mut command_line = self.wrapper.clone();
         command_line.push(self.program.clone().into());
-        // By default a node logs each request of an operator, which would bury the output of `demo` and `bench`.
+        // By default the audit log has a line for each request of an operator, which would bury the output of `demo` and `bench`.
         let log_filter = std::env::var("RUST_LOG").unwrap_or_else(|_| format!("warn,{AUDIT_TARGET}=warn"));
         let mut process = Command::new(&command_line[0])
             .args(&command_line[1..])
@@ -203,11 +203,12 @@ impl Cluster {
         let deadline = Instant::now() + START_TIMEOUT;
         while Instant::now() < deadline {
             // Waits for at most a second, so that a node that has exited is noticed.
-            if let Ok(change) = timeout(Duration::from_secs(1), self.next_soft_state()).await
-                && let Some(leader) = change?.soft_state.leader
-            {
-                self.leader_address = self.addresses_by_node.get(&leader.value()).cloned();
-                return Ok(());
+            if let Ok(change_result) = timeout(Duration::from_secs(1), self.next_soft_state()).await {
+                let change = change_result?;
+                if let Some(leader) = change.soft_state.leader {
+                    self.leader_address = self.addresses_by_node.get(&leader.value()).cloned();
+                    return Ok(());
+                }
             }
             for (node, process) in &mut self.processes {
                 if let Some(status) = process.try_wait()? {
@@ -235,6 +236,7 @@ impl Cluster {
         self.addresses_by_node.clone()
     }
 
+    /// Issues a certificate and a key for the role `caller`: a client, an operator or a node.
     pub fn credentials(&self, caller: Caller) -> Result<Credentials, Failure> {
         Ok(self.authority.issue(self.identity(caller)?)?)
     }
@@ -251,7 +253,8 @@ impl Cluster {
         let mut addresses: Vec<PeerName> = self.addresses_by_node.values().cloned().collect();
         // The leader comes first, because `false` sorts before `true`.
         addresses.sort_by_key(|address| Some(address) != self.leader_address.as_ref());
-        let environment = Environment::system("127.0.0.1:0".parse()?)?;
+        let bind_address = "127.0.0.1:0".parse()?;
+        let environment = Environment::system(bind_address)?;
         Ok(Client::open(
             &environment,
             &self.credentials(caller)?,
@@ -299,7 +302,8 @@ fn node_id(node: u64) -> Result<NodeId, Failure> {
 
 /// Finds a loopback address with a free port for each node.
 fn find_free_addresses() -> Result<SortedMap<u64, PeerName>, Failure> {
-    let mut rng = system_entropy()?.stream("demo ports", 0);
+    let stream_index = 0;
+    let mut rng = system_entropy()?.stream("demo ports", stream_index);
     let mut addresses_by_node = SortedMap::new();
     for node in NODE_IDS {
         let port = loop {

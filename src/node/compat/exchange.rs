@@ -1,6 +1,9 @@
 //! Encodes an [exchange](crate::partition::replicas::exchange) as a `Request::QueryStale`, and its reply as a `Reply::Answer`.
 //!
 //! An [`Exchange`] is a batch of produce or fetch requests, called *questions*, for any number of partitions. [`Exchanged`] is its reply.
+//! Both travel in an [envelope](super::envelope): a magic prefix, a kind byte and the encoded value.
+//!
+//! A single produce or fetch can also be sent without an exchange, as a `Request::Ask`, whose reply is a `Reply::Told`.
 
 use core::time::Duration;
 
@@ -16,7 +19,7 @@ use crate::node::{Reply, Request};
 use crate::partition::replicas::exchange::{Addressed, Exchange, Exchanged, Question};
 use crate::partition::replicas::io::{PartitionRequest, PartitionRequestError};
 
-// The reply to an exchange has no applied index, so the field `applied` is a flag: whether access control has denied one of the
+// The reply to an exchange needs no applied index, so it reuses `applied` as a flag: whether access control has denied one of the
 // questions. The audit log decodes only the replies with a denial.
 const HAS_DENIAL: LogIndex = LogIndex::new(1);
 const HAS_NO_DENIAL: LogIndex = LogIndex::new(0);
@@ -44,7 +47,9 @@ pub(super) fn direction(query: &[u8]) -> Option<Direction> {
 }
 
 pub(super) fn decode_request(query: &[u8]) -> Option<(Direction, Exchange)> {
-    Some((direction(query)?, decode(query)?))
+    let request_direction = direction(query)?;
+    let exchange = decode(query)?;
+    Some((request_direction, exchange))
 }
 
 /// Decodes and re-encodes an exchange or its reply, so that an active [redaction](crate::payload) replaces its records.
@@ -65,9 +70,9 @@ impl Request {
         Request::QueryStale { query: encode(kind, exchange) }
     }
 
-    /// Creates an exchange with a single question, in the exchange session with this random ID.
+    /// Creates an exchange with a single question. `session` is the random ID that all exchanges of one client share.
     ///
-    /// The node waits up to one second for the answer.
+    /// If the node has no answer after one second, it replies without one.
     #[doc(hidden)]
     #[must_use]
     pub fn exchange_of(
@@ -79,7 +84,8 @@ impl Request {
         let direction = if question.is_from_producer() { Direction::Write } else { Direction::Read };
         // A tag correlates an answer with its question, so any value will do for a single question.
         let tag = 1;
-        let questions = vec![(tag, Addressed { partition, epoch, question })];
+        let addressed_question = Addressed { partition, epoch, question };
+        let questions = vec![(tag, addressed_question)];
         let reply_bytes_max = 1024 * 1024;
         let exchange = Exchange { session, bytes: reply_bytes_max, wait: Duration::from_secs(1), questions };
         Request::from_exchange(direction, &exchange)
@@ -111,13 +117,13 @@ impl Request {
 }
 
 impl Reply {
-    pub(crate) fn from_exchange_reply(exchanged: &Exchanged) -> Reply {
-        let has_denial = exchanged
+    pub(crate) fn from_exchange_reply(exchange_reply: &Exchanged) -> Reply {
+        let has_denial = exchange_reply
             .answers
             .iter()
-            .any(|(_, answer)| matches!(answer, Err(PartitionRequestError::Denied(_))));
+            .any(|(_tag, answer)| matches!(answer, Err(PartitionRequestError::Denied(_))));
         let applied = if has_denial { HAS_DENIAL } else { HAS_NO_DENIAL };
-        Reply::Answer { applied, answer: encode(EXCHANGE_REPLY, exchanged) }
+        Reply::Answer { applied, answer: encode(EXCHANGE_REPLY, exchange_reply) }
     }
 
     /// Returns the reason for the first denial in the reply to an exchange, if there is one.
@@ -126,7 +132,8 @@ impl Reply {
         if !matches!(self, Reply::Answer { applied: HAS_DENIAL, .. }) {
             return None;
         }
-        for (_tag, answer) in self.exchanged()?.answers {
+        let exchange_reply = self.exchanged()?;
+        for (_tag, answer) in exchange_reply.answers {
             if let Err(PartitionRequestError::Denied(reason)) = answer {
                 return Some(reason);
             }

@@ -5,6 +5,9 @@
 //!   leader: its own hash ─► log ─► each node compares it with its own
 //! ```
 //!
+//! A *mark* and an *audit* are both log entries. The hash that the leader publishes for an audit is its *claim*. A state on disk
+//! has two parts: the *rows* of its database, and the rest, which is *encoded* as for a snapshot.
+//!
 //! An audit costs each node as much processor time as a snapshot, so the time between two grows with the state. A node
 //! skips an audit while it is still busy with the last one, or far behind. Audits need feature level [`STATE_AUDITS`].
 
@@ -30,7 +33,7 @@ use crate::node::snapshots::read_back::{self, VerifiableCopy};
 
 /// Shortest time between two audits.
 const INTERVAL_MIN: Duration = Duration::from_secs(5);
-/// Each this many bytes of state add one second to the time between audits, so that audits take about 1 % of a processor.
+/// Bytes of state that add one second to the time between audits, so that audits take about 1 % of a processor.
 const STATE_BYTES_PER_INTERVAL_SECOND: u64 = 512 * 1024;
 /// Number of unapplied entries above which a node skips an audit.
 const UNAPPLIED_ENTRIES_MAX: u64 = 4096;
@@ -66,7 +69,7 @@ struct Audit {
     /// `None` while the job runs, or if it has produced no hash.
     own_hash: Option<u64>,
     leader_claim: Option<Claim>,
-    /// Whether a snapshot has since replaced the state, which may have repaired it.
+    /// Whether a snapshot has replaced the state since the audit, so that `own_hash` may be that of a state that no longer exists.
     is_outdated: bool,
 }
 
@@ -130,8 +133,10 @@ impl Audits {
     pub(in crate::node) fn on_audit_applied(&mut self, cx: &Context) -> bool {
         self.last_started_at = Some(cx.now);
         self.is_audit_needed = false;
-        let commit_index = cx.indexes().map_or(cx.applied, |indexes| indexes.commit);
-        let unapplied_count = commit_index.value().saturating_sub(cx.applied.value());
+        let unapplied_count = match cx.indexes() {
+            Some(log_indexes) => log_indexes.commit.value().saturating_sub(cx.applied.value()),
+            None => 0,
+        };
         let is_still_hashing = self.last_audit.is_some_and(|audit| audit.is_running);
         unapplied_count <= UNAPPLIED_ENTRIES_MAX && !is_still_hashing
     }
@@ -153,16 +158,18 @@ impl Audits {
         let version = cx.cluster_state.version();
         let feature_level = cx.metadata().feature_level();
         let digest_state = move |row_digest: RowDigest| {
+            // Each step fails if the state machine has panicked in it. Verifying decodes the state again.
             let VerifiableCopy { state: frozen_state, verifier } = frozen_copy?;
-            let state = read_back::encode(|| frozen_state.write())?;
-            let verifier_report = read_back::verify(verifier, version, &state)?;
+            let encoded_state = read_back::encode(|| frozen_state.write())?;
+            let verifier_report = read_back::verify(verifier, version, &encoded_state)?;
             Ok::<_, RestoreError>(StateDigest {
-                hash: state_hash::compute(&state, row_digest.hash, verifier_report, feature_level),
-                length: state.len(),
+                hash: state_hash::compute(&encoded_state, row_digest.hash, verifier_report, feature_level),
+                length: encoded_state.len(),
                 row_bytes: row_digest.bytes,
             })
         };
-        let work = Work::on_copy(JobResult::Audited(None), move || {
+        let result_if_not_run = JobResult::Audited(None);
+        let job = Work::on_copy(result_if_not_run, move || {
             let row_digest = match row_hasher {
                 Some(hash_rows) => hash_rows(),
                 // A state in memory has no rows.
@@ -177,7 +184,7 @@ impl Audits {
                 }
             }
         });
-        cx.jobs.background.push_back(work);
+        cx.jobs.background.push_back(job);
     }
 
     /// Records the result of the job, which is `None` if the state could not be hashed.
@@ -227,8 +234,9 @@ impl Audits {
         let audit = self.last_audit?;
         let own_hash = audit.own_hash?;
         let claim = audit.leader_claim?;
-        state_hash::encoded_states_differ(own_hash, claim.hash, cx.metadata().feature_level())
-            .then_some(Mismatch { audit_index: audit.index, claim })
+        let states_differ =
+            state_hash::encoded_states_differ(own_hash, claim.hash, cx.metadata().feature_level());
+        states_differ.then_some(Mismatch { audit_index: audit.index, claim })
     }
 }
 
@@ -239,11 +247,13 @@ impl Part for Audits {
             return None;
         }
         let Some(last_started_at) = self.last_started_at else { return Some(cx.now) };
-        let headroom_bytes = warning_threshold_bytes(cx).saturating_sub(self.encoded_bytes);
-        // Requiring a sixteenth of the limit keeps a state just below the threshold from being audited all the time.
+        let bytes_to_threshold = warning_threshold_bytes(cx).saturating_sub(self.encoded_bytes);
+        // The commands estimate how much the state has grown. Without a minimum for that growth, a sixteenth of the limit, a
+        // state just below the threshold would be audited all the time.
         let growth_bytes_min = cx.config.limits.snapshot_state_bytes_max / 16;
-        let may_have_crossed_threshold =
-            !self.is_near_limit(cx) && self.command_bytes >= headroom_bytes.max(growth_bytes_min);
+        let may_have_crossed_threshold = !self.is_near_limit(cx)
+            && self.command_bytes >= bytes_to_threshold
+            && self.command_bytes >= growth_bytes_min;
         let interval = if may_have_crossed_threshold {
             INTERVAL_MIN
         } else {

@@ -1,5 +1,8 @@
 //! Chains of moves: if no node below its quota may take a replica, other replicas each move once to make room.
 //!
+//! The *load* of a node is its number of replicas, and its *quota* is the load that it should have. A *recipient* is a node that
+//! takes new replicas.
+//!
 //! For example, partition p lacks a replica and may only use node 1, which is at its quota. So p gets a replica on node
 //! 1, and partition q moves its replica from node 1 to node 2, which is below its quota:
 //!
@@ -9,7 +12,7 @@
 //!
 //! A chain is an augmenting path through the residual graph of the flow, from an empty slot or a node above its quota
 //! to a node below its quota (Ford and Fulkerson 1956). Breadth-first search finds a path with the fewest moves.
-//! Besides moves there is one free step. A quota is a fractional share that is rounded down or up, so two nodes can
+//! One kind of step is free. A quota is a fractional share that is rounded down or up, so two nodes can
 //! swap the direction of their rounding, which moves nothing.
 //!
 //! In the [`PlacementTable`], a *row* is a partition, a *slot* is one of its replicas, and a node is a `u32` index. The
@@ -24,7 +27,7 @@ use super::quota::Quotas;
 use super::table::{NO_NODE, PlacementTable, Row, fixed_point_ratio};
 use crate::base::primitives::to_usize;
 
-/// One step of a path. It takes one unit of load to the next node, or one unit of quota from it.
+/// One step of a path. It adds 1 to the load of the next node, or subtracts 1 from that node's quota.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
     /// Node `to` fills an empty slot of a row. This can only be the first step.
@@ -163,7 +166,9 @@ impl<'a> PathSearch<'a> {
     }
 }
 
-/// Resolves by chains of moves what direct moves could not. A slot that no chain can fill gets a [`fallback_node`].
+/// Fills the empty slots and unloads the overloaded nodes that single moves have left.
+///
+/// A slot that no chain can fill gets a [`fallback_node`].
 pub(super) fn place_by_chains(table: &mut PlacementTable<'_>, quotas: &mut Quotas, unresolved: Unresolved) {
     if unresolved.vacancies.is_empty() && unresolved.overloaded_nodes.is_empty() {
         return;
@@ -184,7 +189,7 @@ pub(super) fn place_by_chains(table: &mut PlacementTable<'_>, quotas: &mut Quota
             apply_path(table, quotas, &mut rows_by_node, &path);
         }
     }
-    // Rows from which a surplus replica was dropped go first: putting that replica back on its node needs no copy.
+    // A *tentative drop* is a surplus replica that the plan has removed, and can put back without a copy. Rows with one go first.
     unfilled_vacancies.sort_by_key(|vacancy| Reverse(table.has_tentative_drop(vacancy.row_index)));
     for Vacancy { row_index, slot } in unfilled_vacancies {
         if let Some(node) = fallback_node(table, quotas, &table.rows[row_index]) {
@@ -225,12 +230,13 @@ fn find_replica_path(
     // Reaches each node that may take a replica of a row: the one on `source_node`, or a new one if that is `None`.
     let mut reach_recipients = |search: &mut PathSearch<'_>, row_index: usize, source_node: Option<u32>| {
         let row = &table.rows[row_index];
-        let slots = table.slots_of(row);
+        let replica_nodes = table.slots_of(row);
         for (rack, unreached_nodes) in unreached_by_rack.iter_mut().enumerate() {
             if unreached_nodes.is_empty() || !table.rack_has_room(row, rack, source_node) {
                 continue;
             }
-            for to in unreached_nodes.extract_if(.., |node| !slots.contains(node)) {
+            let nodes_without_replica = unreached_nodes.extract_if(.., |node| !replica_nodes.contains(node));
+            for to in nodes_without_replica {
                 search.reach(match source_node {
                     Some(from) => Step::Move { row_index, from, to },
                     None => Step::FillVacancy { row_index, to },
@@ -241,7 +247,8 @@ fn find_replica_path(
     let search = match start {
         PathStart::Vacancy { row_index } => {
             let mut search = PathSearch::new(quotas);
-            reach_recipients(&mut search, row_index, None);
+            let source_node = None;
+            reach_recipients(&mut search, row_index, source_node);
             search
         }
         PathStart::OverloadedNode(node) => PathSearch::starting_at(quotas, node),
@@ -280,11 +287,12 @@ fn apply_path(
     path.update_quotas(quotas);
 }
 
-/// Chooses a node for a missing replica of a row, even if that exceeds a quota or the rack cap.
+/// Chooses a node for a missing replica of a row, even if that exceeds a quota or the *rack cap*: the row's limit per rack.
 fn fallback_node(table: &PlacementTable<'_>, quotas: &Quotas, row: &Row) -> Option<u32> {
-    let slots = table.slots_of(row);
-    let can_take_replica =
-        |node: &u32| !slots.contains(node) && table.load[to_usize(*node)] < table.node(*node).capacity;
+    let replica_nodes = table.slots_of(row);
+    let can_take_replica = |node: &u32| {
+        !replica_nodes.contains(node) && table.load[to_usize(*node)] < table.node(*node).capacity
+    };
     table.recipients().filter(can_take_replica).min_by_key(|&node| {
         let node_info = table.node(node);
         let load_with_replica = quotas.load[to_usize(node)] + 1;
@@ -308,6 +316,7 @@ struct FallbackRank {
     needs_copy: bool,
     /// How far the node would be above its quota, divided by its weight.
     excess_per_weight: u128,
+    /// The rendezvous hash of the partition and the node. The highest is the best.
     tie_breaker: Reverse<u64>,
     node: u32,
 }

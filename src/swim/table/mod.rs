@@ -1,5 +1,8 @@
 //! Table of the known members, with about fifty bytes per member.
 //!
+//! A member publishes a [`Record`] about itself: its address, failure domain (*zone*) and metadata version. The record's
+//! [`Epoch`] is SWIM's incarnation number. A member is *live* if it is alive or suspect.
+//!
 //! Ten thousand simulated members that know each other hold a hundred million entries, so the data that a probe or an
 //! update accesses must be small and contiguous. Two entries share a cache line. Besides the entries, there are only a
 //! hash table (open addressing, 4 bytes per cell), the probe order, and the position of each member in that order. Not every
@@ -9,7 +12,7 @@
 //! ```text
 //!   entries   [ own | … two in a cache line … ]     a `MemberIndex` is an index into this array
 //!   details   [ own | … ]                           empty until a member needs one
-//!   cells     hash of the id ──► index              linear probing; the cells of a bucket are adjacent
+//!   cells     hash of the id ──► index              a collision takes the next free cell
 //!   live      [ not yet probed │ probed ]           indexes; also used for random choices
 //!   dead      [ … ]                                 indexes
 //!   positions for each index, its position in live or dead
@@ -183,7 +186,8 @@ pub(super) struct Table {
     hash: u64,
     /// Cached hash of each bucket. Empty until the table outgrows [`BUCKET_CACHE_ENTRIES_MIN`].
     buckets: Vec<u64>,
-    /// Number of accesses to entries and positions. Tests use it to check that no operation grows with the table.
+    /// Number of calls of [`Table::entry`] and [`Table::set_list_position`]. Tests use it to check that the cost of an operation
+    /// does not grow with the table.
     work: Cell<u64>,
 }
 
@@ -198,6 +202,7 @@ impl Table {
             live: Vec::new(),
             unprobed_count: 0,
             dead: Vec::new(),
+            // The unused position of this member's own entry.
             positions: vec![0],
             count_by_zone: SortedMap::new(),
             hash: 0,
@@ -247,7 +252,8 @@ impl Table {
     /// Returns the number of live members in a failure domain, without this one.
     pub(super) fn zone_size(&self, zone: u16) -> usize {
         if zone == NO_ZONE {
-            return self.live.len() - self.count_by_zone.values().sum::<usize>();
+            let zoned_member_count: usize = self.count_by_zone.values().sum();
+            return self.live.len() - zoned_member_count;
         }
         self.count_by_zone.get(&zone).copied().unwrap_or_default()
     }
@@ -324,7 +330,7 @@ impl Table {
         self.details(index).zone
     }
 
-    /// Returns whether `record` has the same boot number but another address, so that two processes share this ID.
+    /// Returns whether `record` has the stored boot number but another address. A process has only one address, so two share this ID.
     pub(super) fn conflicts_with(&self, index: MemberIndex, record: &Record) -> bool {
         self.entry(index).boot == record.boot
             && self.compact_address(index) != CompactAddress::of(record.address)
@@ -340,7 +346,7 @@ impl Table {
             return NO_RECORD_HASH;
         }
         let ip = self.compact_address(index).ip;
-        let (halves, _) = ip.as_chunks::<8>();
+        let (halves, _empty_remainder) = ip.as_chunks::<8>();
         let ip_front = u64::from_le_bytes(halves[0]);
         let ip_back = u64::from_le_bytes(halves[1]);
         let boot_port_zone =
@@ -378,17 +384,18 @@ impl Table {
         let index = self.free_indexes.pop().unwrap_or_else(|| MemberIndex::new(self.entries.len()));
         let is_appended = index.as_usize() == self.entries.len();
         if is_appended {
-            if self.entries.len() == BUCKET_CACHE_ENTRIES_MIN {
+            let starts_caching_buckets = self.entries.len() == BUCKET_CACHE_ENTRIES_MIN;
+            if starts_caching_buckets {
                 self.buckets = self.compute_bucket_hashes();
             }
             push_with_slow_growth(&mut self.entries, entry);
-            // `add_to_list` sets the actual position.
+            // The actual position is set below.
             push_with_slow_growth(&mut self.positions, 0);
         } else {
             self.entries[index.as_usize()] = entry;
         }
         self.set_details(index, Details::of(record));
-        // The load factor stays at most 80%. Growing rehashes all entries, including the new one.
+        // The load factor of the hash table stays at most 4/5. Growing rehashes all entries, including the new one.
         if self.len() * 5 > self.cells.len() * 4 {
             self.grow_cells();
         } else {
@@ -453,9 +460,10 @@ impl Table {
         }
         let old_zone = self.zone(index);
         self.set_details(index, Details::of(record));
-        let since = if old_state == state { self.entries[index.as_usize()].since } else { now_seconds };
+        let since_seconds =
+            if old_state == state { self.entries[index.as_usize()].since } else { now_seconds };
         self.entries[index.as_usize()] =
-            Entry { is_record_outdated: false, ..Entry::of(record, state, since) };
+            Entry { is_record_outdated: false, ..Entry::of(record, state, since_seconds) };
         if changes_liveness {
             self.add_to_list(index, rng);
         } else if state.is_live() {
@@ -503,13 +511,14 @@ impl Table {
 
     /// Returns all members in one bucket, including dead ones and this one.
     pub(super) fn members_in_bucket(&self, bucket: usize) -> impl Iterator<Item = MemberIndex> {
-        // The home cells of the bucket are `home_start..home_end`. In a small hash table, several buckets share one.
+        // The *home cell* of a member is where a search for it begins. Those of this bucket are `home_start..home_end`. In a
+        // small hash table, several buckets share a cell.
         let cell_count = self.cells.len();
         let home_start = bucket * cell_count / BUCKET_COUNT;
         let home_end = ((bucket + 1) * cell_count).div_ceil(BUCKET_COUNT);
-        // Collisions push members beyond that range, but never beyond an empty cell.
-        let other_cells = (home_end..home_start + cell_count).map(|cell| self.wrap_cell(cell));
-        let overflowed = other_cells.map_while(|cell| self.cells[cell]);
+        // Collisions push members beyond that range, but never beyond an empty cell, where `map_while` stops.
+        let following_cells = (home_end..home_start + cell_count).map(|cell| self.wrap_cell(cell));
+        let overflowed = following_cells.map_while(|cell| self.cells[cell]);
         let in_home_cells = (home_start..home_end).filter_map(|cell| self.cells[cell]);
         in_home_cells.chain(overflowed).filter(move |index| bucket_of(self.entry(*index).id()) == bucket)
     }
@@ -576,6 +585,7 @@ impl Table {
             if details == Details::DEFAULT {
                 return;
             }
+            // `details` gets the same capacity as `entries`.
             self.details.reserve_exact(self.entries.capacity() - self.details.len());
             self.details.resize(index.as_usize() + 1, Details::DEFAULT);
         }
@@ -645,7 +655,7 @@ impl Table {
         }
     }
 
-    /// Returns a member's share of the membership hash. Peers compare that hash, so the computation never changes.
+    /// Returns a member's contribution to the membership hash. Peers compare that hash, so the computation never changes.
     fn fingerprint(&self, index: MemberIndex) -> u64 {
         let entry = &self.entries[index.as_usize()];
         let id_and_epoch = entry.id().value() ^ entry.epoch.value().rotate_left(17);

@@ -1,8 +1,8 @@
-//! (Ours, after etcd's data inconsistency in 3.5) After a crash, a database has exactly the rows that its journal claims.
+//! (Ours, not from a paper) After a crash, a database has exactly the rows that its journal claims.
 //!
-//! A *call* is one change that a node makes to its state machine, and a log entry may cause several. The *journal* of a database
-//! says which calls it contains. The checker applies the same calls to a reference database on a disk without faults, and
-//! compares the rows.
+//! A *call* is one `Change` that a node makes to its state machine, with its `Context`. A log entry may cause several. The
+//! *journal* of a database says which calls it contains. The checker applies the same calls to a reference database on a disk
+//! without faults, and compares the rows. etcd 3.5 had a data inconsistency of this kind.
 //!
 //! The database must also still have the state from which the log continues, so that the node need not fetch that state.
 
@@ -41,17 +41,17 @@ impl Contents {
 pub struct Databases {
     /// For each entry, the longest sequence of calls that any node has made.
     calls_by_index: SortedMap<LogIndex, Vec<(Context, Change)>>,
-    /// Nodes that have applied a command since they last restored a snapshot, and since their disks were changed.
+    /// Nodes whose databases must have their state: each has made a call since the last [`Self::allow_missing_state`] for it.
     nodes_with_state: BTreeSet<u64>,
-    /// Index at which the log continues after a forced recovery has adopted the survivor's rows as the state; 0 if none has.
-    /// The calls for earlier entries are final.
+    /// The recorded calls for entries before this index are final. It is 0 until a forced recovery adopts the rows of its one
+    /// remaining node (the *survivor*) as the state, and then the index at which the log continues.
     adoption_index: LogIndex,
 }
 
 /// The result of replaying calls on a reference database.
 struct Replay {
     contents: Contents,
-    /// Number of calls that the database got for its last entry.
+    /// Number of calls that were replayed for the last log entry.
     last_entry_call_count: usize,
 }
 
@@ -93,8 +93,7 @@ impl Databases {
 
     /// Forgets the calls after an index, because the cluster continues with a node that may lack them.
     pub fn forget_after(&mut self, index: LogIndex) {
-        let first_forgotten = index.next().max(self.adoption_index);
-        self.calls_by_index.retain(|call_index, _| *call_index < first_forgotten);
+        self.calls_by_index.retain(|call_index, _| *call_index <= index || *call_index < self.adoption_index);
     }
 
     /// Keeps only the calls that the survivor's database contains, because a forced recovery adopts its rows as the state.
@@ -104,6 +103,7 @@ impl Databases {
         survivor_contents: &Contents,
         log_continues_at: LogIndex,
     ) {
+        // If the reference database fails, no call of the last entry is kept.
         let last_entry_call_count =
             self.replay(app, survivor_contents).map_or(0, |replay| replay.last_entry_call_count);
         self.calls_by_index.retain(|index, _| *index <= survivor_contents.index);
@@ -113,10 +113,11 @@ impl Databases {
 
     /// Replays the calls that `contents` claims to include on a reference database. Returns `None` if that database fails.
     fn replay(&self, app: &impl Application, contents: &Contents) -> Option<Replay> {
-        // Releases are numbered from 1, so their number is the latest one.
+        // `releases` returns a count, and releases are numbered from 1.
         let latest_release = app.releases();
-        let mut reference = app.machine_on(latest_release, Device::default()).ok()?;
-        // The version of the state machine's rules, which starts at 1.
+        let faultless_disk = Device::default();
+        let mut reference = app.machine_on(latest_release, faultless_disk).ok()?;
+        // Version of the state machine at the previous call. The first version is 1.
         let mut version = 1;
         let mut last_entry_call_count = 0;
         for (context, change) in self.calls_by_index.range(..=contents.index).flat_map(|(_, calls)| calls) {
@@ -127,20 +128,21 @@ impl Databases {
                 if has_unrecorded_upgrade { &[&Change::VersionRaised, change] } else { &[change] };
             for change in changes {
                 // The database may have only the first calls of its last entry.
-                let is_in_database = context.index < contents.index
-                    || Contents::of(&reference)?.call_count < contents.call_count;
-                if is_in_database {
-                    change.replay(context, &mut reference);
-                    if context.index == contents.index {
-                        last_entry_call_count += 1;
+                let is_last_entry = context.index == contents.index;
+                if is_last_entry {
+                    let replayed_call_count = Contents::of(&reference)?.call_count;
+                    if replayed_call_count >= contents.call_count {
+                        continue;
                     }
+                    last_entry_call_count += 1;
                 }
+                change.replay(context, &mut reference);
             }
         }
         Some(Replay { contents: Contents::of(&reference)?, last_entry_call_count })
     }
 
-    /// Checks what a node has found in its database when it started.
+    /// Checks what a node has found in its database when it started. The check is skipped if the reference database fails.
     pub fn check(&self, app: &impl Application, node: u64, found: &Contents) -> Verdict {
         let Some(Replay { contents: expected, .. }) = self.replay(app, found) else { return Ok(()) };
         if expected == *found {

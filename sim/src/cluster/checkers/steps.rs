@@ -1,7 +1,8 @@
-//! (Ours, steps) A step stays within its budgets, so that no backlog keeps a node from its heartbeats.
+//! (Ours, not from a paper) A step stays within its budgets, so that no backlog keeps a node from its heartbeats.
 //!
 //! In a *step*, a node handles a batch of inputs, and then returns all its outputs. In production, only a huge backlog exhausts a
-//! budget. A run lowers the default budgets with [`Knob`]s, and this checker counts what each step has done.
+//! budget, so a run may lower it: [`Knob::or`] returns the lowered value, or else the default. This checker counts what each step
+//! has done.
 
 use core::time::Duration;
 
@@ -18,21 +19,21 @@ use rivven_cluster::time::Instant;
 
 use super::{Rule, Verdict, broken};
 
-/// Default budget for the applied entries plus the partitions that they examine.
+/// Default budget for applying entries. Each entry costs 1, and so does each partition that a metadata command examines.
 const APPLIED_ENTRIES_MAX: usize = 2048;
 /// Default budget for the entries that a leader sends to its followers.
 const SENT_ENTRIES_MAX: usize = 4096;
 /// Entries that each follower still gets when the budget for sent entries is exhausted.
 const SENT_ENTRIES_OVER_BUDGET: usize = 16;
-/// First bytes of the results that the node itself returns, such as its health. They are short, and have no budget.
+/// First bytes of the answers to queries about the node itself, such as its health. Those answers are short, and have no budget.
 const NODE_QUERY_PREFIX: &[u8] = b"\0\xf1node query";
 /// Longest time for which a command waits for others to share its append.
 const BATCHING_DELAY: Duration = Duration::from_millis(2);
 
-/// Counts the work of the present step of each node.
+/// Counts the work of the current step of each node.
 #[derive(Default)]
 pub struct Steps {
-    /// Budget for the bytes of query results; `None` if it is not known.
+    /// Budget for the bytes of answers to queries; `None` if it is not known.
     answer_bytes_max: Option<usize>,
     /// Whether an executor thread runs the state machine. A step may then also handle the results of an executor task.
     has_executor: bool,
@@ -50,7 +51,7 @@ struct Step {
     raft_input_count: usize,
     /// Whether the node has changed its role, or has restored a snapshot.
     has_changed_role_or_restored: bool,
-    /// Bytes of the query results.
+    /// Bytes of the answers to queries.
     answer_bytes: BudgetUse,
     /// Entries that were sent to each follower.
     sent_entries: SortedMap<NodeId, BudgetUse>,
@@ -89,7 +90,7 @@ impl BudgetUse {
 }
 
 impl Steps {
-    /// Creates the checker for nodes with this budget for the bytes of query results.
+    /// Creates the checker for nodes with this budget for the bytes of answers to queries.
     pub fn new(answer_bytes_max: usize, has_executor: bool) -> Steps {
         Steps { answer_bytes_max: Some(answer_bytes_max), has_executor, current_steps: SortedMap::new() }
     }
@@ -139,7 +140,7 @@ impl Steps {
         }
     }
 
-    /// Checks the step that `node` has completed at this time of its own clock.
+    /// Checks the step that the node with ID `node` has completed at `local_time` on its own clock. `process` is that node.
     pub fn on_step_end<S: StateMachine>(
         &mut self,
         node: u64,
@@ -149,7 +150,7 @@ impl Steps {
         let current_log =
             process.indexes().map(|indexes| LogState { indexes, first_in_memory: process.first_entry() });
         let next_step = Step { previous_log: current_log, ..Step::default() };
-        let step = self.current_steps.insert(node, next_step).unwrap_or_default();
+        let step = core::mem::replace(self.current_steps.entry(node).or_default(), next_step);
         let violation =
             |description: String| broken(Rule::Resources, format!("in one step, node {node} {description}"));
         if let Some(budget) = self.answer_bytes_max
@@ -160,9 +161,10 @@ impl Steps {
         // A new cluster holds its first commands back until it has reached the latest feature level.
         let has_ready_commands =
             process.commands_waiting() > 0 && process.metadata().feature_level() == FEATURE_LEVEL;
+        let append_due_at = local_time + BATCHING_DELAY;
         if has_ready_commands
             && process.halted().is_none()
-            && process.deadline().is_some_and(|deadline| deadline > local_time + BATCHING_DELAY)
+            && process.deadline().is_some_and(|next_wakeup| next_wakeup > append_due_at)
         {
             return violation("leaves commands waiting without a deadline".to_owned());
         }
@@ -174,7 +176,8 @@ impl Steps {
         }
         let applied_count =
             log_after.indexes.applied.value().saturating_sub(log_before.indexes.applied.value());
-        // Partitions are counted only if the step has applied a single metadata command, and another entry after it.
+        // The last entry of a step may exceed the budget, so a command's partitions count only if another entry follows it.
+        // They are counted in the current metadata, which must therefore be the result of that one command.
         let examined_count = match &step.metadata_changes[..] {
             [change] if change.index < log_after.indexes.applied && !self.has_executor => {
                 count_examined_partitions(process.metadata(), &change.deltas)
@@ -187,7 +190,7 @@ impl Steps {
                 "applies {applied_count} entries, and examines {examined_count} partitions"
             ));
         }
-        // The limit leaves a margin of a factor of two.
+        // The checker tolerates twice what a leader should send.
         let sent_entries_max = 2 * (Knob::SentPerStep.or(SENT_ENTRIES_MAX) + SENT_ENTRIES_OVER_BUDGET);
         // Each input and each proposal has a budget of its own. So only a step with one Raft message and no new entry is checked.
         let has_single_send_budget = step.input_count == 1
@@ -202,7 +205,7 @@ impl Steps {
         Ok(())
     }
 
-    /// Returns the most that a step may use of a budget. An executor task adds a second budget, and a tolerance of one.
+    /// Returns the most that a step may use of a budget. An executor task has the same budget again, and 1 more is tolerated.
     fn effective_budget(&self, budget: usize) -> usize {
         if self.has_executor { 2 * budget + 1 } else { budget }
     }

@@ -1,4 +1,6 @@
 //! Valid and invalid changes of the access policy, up to its limits, compared with a model.
+//!
+//! A principal is written `name.role`, or only `role` if it is *unnamed*. A *restricted* client may do only what its grants allow.
 
 use std::collections::BTreeSet;
 
@@ -21,9 +23,12 @@ const REVOCATIONS_MAX: usize = 16_384;
 const GRANTS_PER_CLIENT_MAX: usize = 64;
 const PREFIX_BYTES_MAX: usize = 128;
 
+const RANDOM_CHANGE_COUNT: usize = 30;
+
+/// Applies the same changes to a node and to the model, and compares them. `marks` counts the rare cases that are reached.
 pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let mut changes = initial_changes(rng);
-    changes.extend((0..30).map(|_| random_change(rng)));
+    changes.extend((0..RANDOM_CHANGE_COUNT).map(|_| random_change(rng)));
     let mut single_node = SingleNode::start(Seed::new(rng.draw()));
     let mut model = Model::default();
     for change in changes {
@@ -31,14 +36,14 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
         let reply = single_node.send_request(envelope::request(CHANGE_POLICY, &change));
         match (expected, reply) {
             (Ok(()), Reply::Done { .. }) => {}
-            // A refusal is an answer in an envelope, whose last field is the error.
+            // The node refuses a change with an answer whose last field is the error.
             (Err(error), Reply::Answer { answer, .. }) if answer.ends_with(&codec::encode(&error)) => {
-                let mark = if matches!(change, Change::Revoke(_)) {
+                let table_full_mark = if matches!(change, Change::Revoke(_)) {
                     Mark::RevocationsFull
                 } else {
                     Mark::ClientsFull
                 };
-                marks.add_if(mark, error == PolicyError::Full);
+                marks.add_if(table_full_mark, error == PolicyError::Full);
             }
             (expected, reply) => panic!("expected {expected:?}, but got {reply:?} for `{change}`"),
         }
@@ -50,19 +55,20 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     assert!(grants_by_client.eq(model.clients), "the grants differ from the model");
 }
 
-/// In a few seeds, returns the changes that fill the table of revocations or that of restricted clients.
+/// Returns changes that fill the table of revocations (1 seed in 200) or of restricted clients (4 in 200), and otherwise none.
 fn initial_changes(rng: &mut Stream) -> Vec<Change> {
     let numbered_client = |number| format!("{number}.client").parse().expect("a principal");
     let revoke = |number| Change::Revoke(Revocation::Name(numbered_client(number)));
-    let restrict = |number| Change::Restrict(numbered_client(number), Vec::new());
+    let restrict_to_nothing = |number| Change::Restrict(numbered_client(number), Vec::new());
     match rng.below(200) {
         0 => (0..REVOCATIONS_MAX).map(revoke).collect(),
-        1..=4 => (0..RESTRICTED_CLIENTS_MAX).map(restrict).collect(),
+        1..=4 => (0..RESTRICTED_CLIENTS_MAX).map(restrict_to_nothing).collect(),
         _ => Vec::new(),
     }
 }
 
 fn random_change(rng: &mut Stream) -> Change {
+    // `1.client` is listed twice, so that it is drawn more often.
     let names = ["1.client", "1.client", "a.client", "client", "operator", "a.operator", "node-1", "node-2"];
     let principal = pick(rng, &names).parse().expect("a principal");
     let topic_grant = |prefix_bytes| Grant::new(Access::Read, Resource::Topic, "t".repeat(prefix_bytes));
@@ -78,6 +84,7 @@ fn random_change(rng: &mut Stream) -> Change {
         2..=5 => vec![topic_grant(1)],
         _ => vec![random_grant(rng)],
     };
+    // `Restrict` and `Revoke` are twice as likely as each other change.
     match rng.below(8) {
         0 | 1 => Change::Restrict(principal, grants),
         2 => Change::Grant(principal, grants),
@@ -119,6 +126,7 @@ impl Model {
                 self.revocations.remove(revocation);
                 Ok(())
             }
+            // Only revocations by name are drawn, and `Change` is non-exhaustive.
             Change::Revoke(_) | _ => unreachable!("`{change}` is never drawn"),
         }
     }

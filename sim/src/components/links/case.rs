@@ -1,4 +1,6 @@
-//! The link, the transfer and the neighbor that a seed stands for.
+//! Derives the parameters of a run from its seed: the link, the transfer, and other traffic of the client.
+//!
+//! Nodes 1 and 2, which lead the partitions, are on the *near* side of the link. Node 3 and the client are on the *far* side.
 
 use core::fmt;
 use core::time::Duration;
@@ -12,6 +14,8 @@ use crate::components::wire::Direction;
 pub const FIXED_CASE_COUNT: u64 = 36;
 /// Minimum size of a transfer.
 const PAYLOAD_BYTES_MIN: u64 = 6_000_000;
+/// Number of round trips that a transfer lasts at least, plus one second, so that its slow start hardly affects the throughput.
+const ROUND_TRIPS_MIN: u32 = 45;
 /// Bytes of a producer's full batch.
 pub(super) const BATCH_BYTES: u64 = 256 * 1024;
 
@@ -26,7 +30,8 @@ pub(super) enum Transfer {
     CatchUp,
 }
 
-/// A noisy or sensitive neighbor: another user of the client's `PartitionManager`.
+/// Another user of the client's `PartitionManager`. The transfer must not delay the quiet one, and the noisy others must not
+/// slow the transfer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Neighbor {
     /// Writes and reads single records, one of which is large.
@@ -88,7 +93,7 @@ impl Case {
     fn randomized(self, seed: Seed) -> Case {
         let mut rng = seed.stream("link", 0);
         let round_trip = Duration::from_millis(rng.between(2, 201));
-        // Records have 1 to 64 KB, and the queue holds 10 ms to about 5 s.
+        // Each value is its minimum times a power of two: records have 1 to 64 KB, and the queue holds 10 ms to about 5 s.
         let record_bytes = 1000 << rng.below(7);
         let queue_delay_max = Duration::from_millis(10 << rng.below(10));
         let prefers_noisy_neighbor = rng.chance(1, 2);
@@ -97,6 +102,7 @@ impl Case {
             // Node 2 leads no partition of this transfer, so its disk may be full.
             (Transfer::Produce, true) if self.partition_count == 1 => Some(Neighbor::Overloaded),
             (Transfer::Produce, true) => Some(Neighbor::OutOfSync),
+            // On the fastest link, the stalled member's backlog is spread over 400 partitions.
             (Transfer::Consume, true) if self.bandwidth_mbps == 200 => Some(Neighbor::Stalled(400)),
             // Fewer partitions share the same backlog, so a batch is larger, and takes seconds on the slowest link.
             (Transfer::Consume, true) if self.bandwidth_mbps == 2 => Some(Neighbor::Stalled(80)),
@@ -112,12 +118,12 @@ impl Case {
         if self.transfer == Transfer::Produce { Direction::ToNear } else { Direction::ToFar }
     }
 
-    /// Returns the number of records in each partition. A transfer lasts long enough to make up for its slow start.
+    /// Returns the number of records in each partition.
     pub(super) fn records_per_partition(&self) -> u64 {
-        let duration_min = Duration::from_secs(1) + self.round_trip * 45;
+        let duration_min = Duration::from_secs(1) + self.round_trip * ROUND_TRIPS_MIN;
         let bytes_in_duration = self.bytes_per_milli() * saturating_u64(duration_min.as_millis());
         let mut payload_bytes = bytes_in_duration.max(PAYLOAD_BYTES_MIN);
-        // The quiet neighbor begins some of its calls only after the first round.
+        // The quiet neighbor begins some of its calls only after one batch per partition. Three batches leave it time for them.
         if self.neighbor == Some(Neighbor::Quiet) {
             payload_bytes = payload_bytes.max(3 * self.round_bytes());
         }
@@ -134,7 +140,7 @@ impl Case {
         self.bandwidth_mbps * 1000 / 8
     }
 
-    /// Returns the bytes of a *round*, in which each partition transfers one full batch.
+    /// Returns the bytes of one full batch for each partition.
     pub(super) fn round_bytes(&self) -> u64 {
         BATCH_BYTES * u64::from(self.partition_count)
     }

@@ -42,7 +42,7 @@ kinds! {
     Duplication "duplication",
     Reordering "reordering",
     Delay "delay",
-    Clog "clog",
+    Clog "clog", // A link holds its messages back.
     Corruption "corruption",
     Truncation "truncation",
     MtuBlackHole "mtu-black-hole",
@@ -76,10 +76,10 @@ kinds! {
     Removal "removal",
     Demotion "demotion",
     HandOver "hand-over",
-    // Operations: `is_operation`.
+    // Incidents and procedures with a plan of their own: `is_operation`.
     Recovery "recovery",
     Restore "restore",
-    FounderEmptied "founder-emptied",
+    FounderEmptied "founder-emptied", // The founder is the node that has bootstrapped the cluster.
     FounderDamaged "founder-damaged",
     SplitBrain "split-brain",
     TwoNames "two-names",
@@ -88,15 +88,15 @@ kinds! {
     Clone "clone",
     Reassignments "reassignments",
     WallClock "wall-clock",
-    Decay "decay",
+    Decay "decay", // Stored records become corrupt on several nodes.
     UnreadableState "unreadable-state",
     Divergence "divergence",
-    Ailment "ailment",
-    SlowMachine "slow-machine",
+    Ailment "ailment", // A gray failure.
+    SlowMachine "slow-machine", // A slow state machine.
     Poison "poison",
     FailingRestore "failing-restore",
     WrongDatabase "wrong-database",
-    Strike "strike",
+    Strike "strike", // A power loss or a lost message, aimed at one protocol step.
     WrongFounder "wrong-founder",
     RollingRestart "rolling-restart",
     RollingUpgrade "rolling-upgrade",
@@ -117,28 +117,29 @@ impl FaultKind {
         matches!(self, FaultKind::DiskFills | FaultKind::Decay)
     }
 
-    /// Returns whether a world can inject the fault. The pure world can inject all of them.
+    /// Returns whether a world can inject the fault. [`WorldKind::Pure`] can inject all of them.
     pub fn is_supported_in(self, world: WorldKind) -> bool {
-        use FaultKind::{
-            Ailment, Decay, DiskFills, Divergence, FailingRestore, Forgery, Misdelivery, Poison,
-        };
-        use FaultKind::{
-            SlowMachine, SplitBrain, Strike, WallClock, WrongDatabase, WrongFounder, WrongProgram,
-        };
-        let is_prevented_by_tls = matches!(self, Misdelivery | Forgery);
+        let is_prevented_by_tls = matches!(self, FaultKind::Misdelivery | FaultKind::Forgery);
         let needs_access_to_process = matches!(
             self,
-            Divergence
-                | Ailment
-                | SlowMachine
-                | Poison
-                | FailingRestore
-                | WrongDatabase
-                | Strike
-                | WrongFounder
+            FaultKind::Divergence
+                | FaultKind::Ailment
+                | FaultKind::SlowMachine
+                | FaultKind::Poison
+                | FaultKind::FailingRestore
+                | FaultKind::WrongDatabase
+                | FaultKind::Strike
+                | FaultKind::WrongFounder
         );
-        let is_unimplemented_in_turmoil =
-            matches!(self, FaultKind::Clone | WallClock | WrongProgram | Decay | DiskFills | SplitBrain);
+        let is_unimplemented_in_turmoil = matches!(
+            self,
+            FaultKind::Clone
+                | FaultKind::WallClock
+                | FaultKind::WrongProgram
+                | FaultKind::Decay
+                | FaultKind::DiskFills
+                | FaultKind::SplitBrain
+        );
         let needs_pure_world = is_prevented_by_tls || needs_access_to_process || is_unimplemented_in_turmoil;
         world == WorldKind::Pure || !needs_pure_world
     }
@@ -161,8 +162,8 @@ impl FaultKind {
         matches!(self, Removal | Demotion | HandOver | JointRemoval | Reassignments)
     }
 
-    /// Returns whether the fault is an *operation*: an incident or procedure that is planned on its own, never in a
-    /// [burst](super::bursts()).
+    /// Returns whether the fault is an *operation*: an incident or procedure that has a plan of its own, and is never drawn for a
+    /// [burst](super::bursts()) of random faults. It need not involve an operator.
     pub fn is_operation(self) -> bool {
         // The operations are declared last.
         self >= FaultKind::Recovery
@@ -203,7 +204,7 @@ impl FromStr for FaultKind {
     }
 }
 
-/// The world that runs a scenario.
+/// The *world* that runs a scenario: the simulated network, clocks and disks.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[cfg_attr(feature = "cli", derive(clap::ValueEnum))]
 #[serde(rename_all = "kebab-case")]
@@ -224,7 +225,7 @@ impl fmt::Display for WorldKind {
 }
 
 impl Fault {
-    /// Returns which unsynced writes survive if this fault cuts the power. Except for two kinds of faults, none do.
+    /// Returns which unsynced writes survive if this fault cuts the power. [`CrashMode::Lost`] means that none do.
     #[must_use]
     pub fn power_loss_mode(&self) -> CrashMode {
         let kind = self.kind();

@@ -1,5 +1,8 @@
 //! The messages of a state transfer. A node that lacks a revision pulls it from another node, one chunk at a time.
 //!
+//! A [`Call`] is one change of the state, and the *journal* keeps the latest calls. A [`Revision`] identifies the state after
+//! some number of calls. A *view* is a read-only snapshot of the database.
+//!
 //! ```text
 //!   The receiver has                                  The source sends
 //!   a revision that is in the source's journal        the next calls
@@ -7,7 +10,7 @@
 //!   anything else                                     the first chunk of a new view, which it keeps open
 //! ```
 //!
-//! A request says where the receiver stands, and a chunk says where it continues. So lost, repeated and reordered messages do
+//! A request says what the receiver has, and a chunk says what it follows. So lost, repeated and reordered messages do
 //! no harm, and either side can stop at any time.
 //!
 //! Release 0.1.3 knows only requests of format 1, and neither [`Chunk::VersionedRows`] nor [`Chunk::File`]. A request of
@@ -33,7 +36,7 @@ pub(super) enum ReceiverState {
     Nothing,
     /// The whole state at this revision.
     Complete(Revision),
-    /// The rows of this revision up to and including this key, which is `None` before the first row.
+    /// A partial copy: the revision that is being copied, and the key of the last row that has arrived, if any has.
     Rows(Revision, Option<Bytes>),
     /// The first `length` bytes of the file with this [ID](FileInfo::id).
     File { id: u64, length: u64 },
@@ -45,7 +48,7 @@ pub(super) enum ReceiverState {
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct Request {
     pub(super) receiver_state: ReceiverState,
-    /// Number of calls in the revision that the receiver needs.
+    /// The [`call_count`](Revision::call_count) of the revision that the receiver needs.
     pub(super) needed_call_count: u64,
     /// Lowest version of the state machine that the receiver's binary supports.
     pub(super) lowest_version: u16,
@@ -85,7 +88,7 @@ pub(super) enum Chunk {
     },
     /// Rows for a request of format 1.
     Rows(RowsChunk),
-    /// Rows with the version and the cluster time of their last call.
+    /// Rows, with the version of the state machine and the cluster time at the last call of their revision.
     VersionedRows {
         version: u16,
         time: Duration,
@@ -94,15 +97,17 @@ pub(super) enum Chunk {
     File(FileChunk),
 }
 
-/// Keys and their values.
+/// Pairs of a key and its value.
 pub(super) type Rows = Vec<(Bytes, Bytes)>;
 
+/// Consecutive rows of the state at `revision`.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct RowsChunk {
     pub(super) revision: Revision,
     /// The last key of the previous chunk, or `None` in the first chunk.
     pub(super) after_key: Option<Bytes>,
     pub(super) rows: Rows,
+    /// Whether this chunk completes the copy.
     pub(super) is_last: bool,
 }
 
@@ -140,7 +145,7 @@ pub(super) struct FileInfo {
     pub(super) chunk_bytes: u64,
 }
 
-/// A part of an encoded chunk. There are several only if one row or call is too large for a message.
+/// A part of an encoded chunk. A chunk has several fragments only if one row or call is too large for a message.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Fragment {
     /// Checksum of the whole chunk.

@@ -1,4 +1,6 @@
-//! Lays a survey out as lines of at most 100 characters, or fewer on a narrow terminal.
+//! Renders the output of `health`, the *view*, as lines of at most 100 characters, or fewer on a narrow terminal.
+//!
+//! A [`Survey`] is what the members have reported, and a [`Finding`] is a problem or a note that follows from it.
 
 use std::time::Duration;
 
@@ -27,7 +29,7 @@ pub const INDENT: &str = "  ";
 /// Indentation that aligns continuation lines with the text after `next: `.
 const NEXT_STEP_INDENT: &str = "        ";
 
-/// Returns the width of the view.
+/// Returns the width of the view: that of the terminal within the limits, or the maximum if it is unknown.
 pub fn view_width() -> usize {
     match rustix::termios::tcgetwinsize(std::io::stdout()) {
         Ok(size) if size.ws_col > 0 => usize::from(size.ws_col).clamp(VIEW_WIDTH_MIN, VIEW_WIDTH_MAX),
@@ -35,7 +37,7 @@ pub fn view_width() -> usize {
     }
 }
 
-/// Returns the whole view. Its last line is the verdict.
+/// Returns the whole view. Its last line says whether the cluster is healthy.
 pub fn view(survey: &Survey, findings: &[Finding]) -> Vec<String> {
     let mut lines = overview(survey);
     lines.extend(findings.iter().flat_map(finding_lines));
@@ -62,7 +64,8 @@ pub fn finding_lines(finding: &Finding) -> Vec<String> {
         Severity::Note => "NOTE",
     };
     let mut lines = wrap(&format!("{label} {}: {}", finding.kind, finding.message), INDENT);
-    lines.extend(wrap(&format!("{INDENT}next: {}", finding.next), NEXT_STEP_INDENT));
+    let next_step_line = format!("{INDENT}next: {}", finding.next);
+    lines.extend(wrap(&next_step_line, NEXT_STEP_INDENT));
     lines.push(String::new());
     lines
 }
@@ -74,15 +77,16 @@ pub fn verdict(survey: &Survey) -> Vec<String> {
     let ClusterHealth { leaderless: leaderless_count, under_replicated: under_replicated_count, .. } =
         *health;
     if leaderless_count > 0 || under_replicated_count > 0 {
-        let racks_suffix = if health.crowded.is_empty() { "" } else { ", or in too few racks" };
+        let is_any_in_too_few_racks = !health.crowded.is_empty();
+        let racks_suffix = if is_any_in_too_few_racks { ", or in too few racks" } else { "" };
         let partitions_line = format!(
             "partitions: {leaderless_count} without a leader, {under_replicated_count} with replicas out of sync or missing{racks_suffix}"
         );
         lines.extend(wrap(&partitions_line, INDENT));
     }
     let mut tolerance_line = format!("tolerates: {}", counted(health.tolerated_failures, "failure"));
+    // Only the first member that cannot stop is named. Without a leader, no member can stop, so none is named.
     if health.leader.is_some() {
-        // Only the first member that cannot stop is named.
         for member in &health.members {
             if let Some(obstacle) = &member.stop_obstacle {
                 tolerance_line += &format!("; node {} cannot stop, because {obstacle}", member.node);
@@ -149,6 +153,7 @@ fn format_row(cells: &[String], widths: &[usize]) -> String {
 
 fn row(health: &ClusterHealth, member: &MemberHealth) -> [String; COLUMN_TITLES.len()] {
     let or_unknown = |cell: Option<String>| cell.unwrap_or_else(|| UNKNOWN_CELL.to_owned());
+    // The *vitals* are the member's runtime metrics.
     let vitals = member.vitals();
     let release = match vitals {
         Some(vitals) => Some(escape_control_characters(&vitals.release)),
@@ -160,7 +165,9 @@ fn row(health: &ClusterHealth, member: &MemberHealth) -> [String; COLUMN_TITLES.
         [vitals.commit_p99, vitals.read_p99, vitals.produce_p99].into_iter().flatten().max()
     });
     let is_leader = health.leader == Some(member.node);
-    let placement = Placement::of(health, member.node);
+    // The number of partitions that the member leads, out of those of which it has a replica.
+    let leading_cell =
+        Placement::of(health, member.node).map(|counts| format!("{}/{}", counts.leads, counts.replicas));
     [
         member.node.to_string(),
         crate::members::describe_role(member.part, is_leader).to_owned(),
@@ -168,7 +175,7 @@ fn row(health: &ClusterHealth, member: &MemberHealth) -> [String; COLUMN_TITLES.
         MemberState::of(health, member).name().to_owned(),
         or_unknown(release),
         or_unknown(member.lag.map(short_number)),
-        or_unknown(placement.map(|placement| format!("{}/{}", placement.leads, placement.replicas))),
+        or_unknown(leading_cell),
         or_unknown(vitals.and_then(disk_used_percent).map(|percent| format!("{percent}%"))),
         or_unknown(vitals.map(|vitals| short_number(vitals.requests_per_second))),
         or_unknown(slowest_p99.map(short_duration)),
@@ -241,7 +248,10 @@ fn break_position(line: &[char], indent_width: usize, width: usize) -> usize {
     };
     let spaces: Vec<usize> = (indent_width + 1..=width).filter(|position| line[*position] == ' ').collect();
     let last_unquoted_space = spaces.iter().rfind(|position| !is_inside_backquotes(**position));
-    last_unquoted_space.or(spaces.last()).copied().unwrap_or(width)
+    if let Some(&position) = last_unquoted_space {
+        return position;
+    }
+    spaces.last().copied().unwrap_or(width)
 }
 
 #[cfg(test)]

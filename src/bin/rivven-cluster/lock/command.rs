@@ -1,6 +1,8 @@
 //! The command that runs under a lock, and its descendant processes.
 //!
-//! With a terminal, they stay in this process's group, so that they can read from the terminal and receive Ctrl-C and
+//! This process starts a *guard* process, which starts the command, and kills it if this process exits.
+//!
+//! With a terminal, all of them stay in this process's group, so that they can read from the terminal and receive Ctrl-C and
 //! Ctrl-Z. Without one, they get their own process group, so that a supervisor does not signal them twice.
 
 use std::ffi::OsString;
@@ -43,14 +45,14 @@ pub const FORWARDED_SIGNALS: [SignalKind; 7] = [
     SignalKind::terminate(),
 ];
 
-/// A command that runs as a child of its [guard](super::guard) process. If this process exits, the guard kills the command.
+/// A command that runs as a child of its [guard](super::guard) process.
 pub struct RunningCommand {
     guard: Child,
     has_own_process_group: bool,
 }
 
 impl RunningCommand {
-    /// Starts the guard, which starts the command with the fencing token in its environment, or reports why it cannot.
+    /// Starts the guard, which starts the command with the fencing token in its environment. If that fails, the guard reports it.
     pub fn start(command: &[OsString], fencing_token: u64) -> io::Result<RunningCommand> {
         adopt_orphans()?;
         let has_terminal = File::open("/dev/tty").is_ok();
@@ -83,7 +85,8 @@ impl RunningCommand {
 
     /// Passes on a signal that this process received.
     pub fn forward(&self, signal: SignalKind) {
-        // A terminal sends these to the whole process group. Many programs stop at once when they get them twice.
+        // A terminal sends SIGINT and SIGQUIT to its whole process group, so a command in this group has received them already.
+        // Many programs skip their graceful shutdown if they get one twice.
         let is_terminal_signal = [SignalKind::interrupt(), SignalKind::quit()].contains(&signal);
         if self.has_own_process_group || !is_terminal_signal {
             self.send_signal(signal);
@@ -119,8 +122,9 @@ impl RunningCommand {
     async fn kill_all(&mut self) {
         let started_at = Instant::now();
         loop {
-            // Once the guard has exited, this process adopts the remaining descendants.
-            let root_pid = self.guard_pid().unwrap_or(getpid().as_raw_pid());
+            // Once the guard has exited, its remaining descendants are children of this process, which is their subreaper.
+            let own_pid = getpid().as_raw_pid();
+            let root_pid = self.guard_pid().unwrap_or(own_pid);
             signal_descendants(root_pid, Signal::KILL);
             let has_guard_exited = timeout(KILL_RETRY_INTERVAL, self.guard.wait()).await.is_ok();
             let remaining_pids = descendants(root_pid);
@@ -160,7 +164,7 @@ pub fn exit_code_of_signal(signal: i32) -> u8 {
 fn exit_code(status: ExitStatus) -> u8 {
     match status.code() {
         Some(code) => u8::try_from(code).unwrap_or(UNKNOWN_EXIT_CODE),
-        // A process without an exit code was terminated by a signal.
+        // A process without an exit code was terminated by a signal, so the default is never used.
         None => exit_code_of_signal(status.signal().unwrap_or_default()),
     }
 }

@@ -1,7 +1,8 @@
-//! Detects state machines that have diverged. A *mark* is a log entry at which all nodes hash their results.
+//! Detects state machines that have diverged. A *mark* is a log entry at which all nodes hash their *answers*: the
+//! results of their commands.
 //!
 //! ```text
-//!   leader: mark ─► log ─► all nodes: hash of their answers since the last mark, and of a short state
+//!   leader: mark ─► log ─► all nodes: hash of their answers since the last mark, and of a small state
 //!   leader: its own hashes ─► log ─► each node compares them with its own
 //! ```
 //!
@@ -19,9 +20,9 @@
 //! [state machine](crate::StateMachine::is_larger_than). If the state machine does not know, the node uses the size that it
 //! last measured, at a mark or in a snapshot.
 //!
-//! An oversized state may shrink, so the node encodes it again when its *budget* has grown to the last measured size. The
-//! budget grows with each mark, in steps of the largest compared size. A state beyond the maximum budget is measured only
-//! at the next snapshot.
+//! An oversized state may shrink, so the node measures it again from time to time, by encoding it. The node has a *budget* of
+//! bytes for that, which grows with each mark since the last measurement. It encodes the state once the budget covers the last
+//! measured size. A state beyond the maximum budget is measured only at the next snapshot.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -46,7 +47,7 @@ use crate::raft::SoftState;
 
 /// Time between a command and the next mark.
 const MARK_DELAY: Duration = Duration::from_secs(1);
-/// Size up to which the state is compared, in bytes. A longer one would delay commands.
+/// Size up to which the state is compared, in bytes. A larger state would delay commands.
 const COMPARED_STATE_BYTES_MAX: usize = 256 * 1024;
 /// Maximum budget for encoding an oversized state, in steps of [`COMPARED_STATE_BYTES_MAX`].
 const BUDGET_STEPS_MAX: usize = 16;
@@ -74,7 +75,7 @@ pub(in crate::node) struct Comparison {
     pub(in crate::node) is_mark_due: bool,
     /// Index of the last mark.
     pub(super) last_mark_index: LogIndex,
-    /// Hashes at the last marks.
+    /// Hashes at the last [`MARKS_MAX`] marks, the oldest first.
     pub(in crate::node) marks: VecDeque<MarkHashes>,
     /// Index of the last mark at which the state was encoded.
     measured_index: LogIndex,
@@ -84,7 +85,7 @@ pub(in crate::node) struct Comparison {
     unmeasured_marks: usize,
     /// Time at which this leader appends the next mark.
     next_mark_at: Option<Instant>,
-    /// First difference that this node has found.
+    /// First divergence from a leader that this node has found.
     pub(in crate::node) difference: Option<Difference>,
 }
 
@@ -118,8 +119,8 @@ impl Comparison {
     pub(in crate::node) fn add_answer(&mut self, index: LogIndex, answer: &[u8]) {
         self.is_mark_due = true;
         let extend_hash = |previous_hash: u64| xxh3_64_with_seed(answer, previous_hash ^ index.value());
-        if let Some(hash) = &mut self.answers {
-            *hash = extend_hash(*hash);
+        if let Some(answers_hash) = &mut self.answers {
+            *answers_hash = extend_hash(*answers_hash);
         } else {
             let first_answers = self.first_answers.get_or_insert(FirstAnswers {
                 first_index: index,
@@ -133,8 +134,8 @@ impl Comparison {
 
     /// Schedules a mark if this node leads, and there may have been a command since the last mark.
     pub(in crate::node) fn schedule_mark(&mut self, cx: &Context) {
-        let is_needed = self.is_mark_due && self.next_mark_at.is_none();
-        if is_needed && cx.is_leader() && cx.metadata().feature_level() >= DIVERGENCE_CHECKS {
+        let has_unscheduled_mark = self.is_mark_due && self.next_mark_at.is_none();
+        if has_unscheduled_mark && cx.is_leader() && cx.metadata().feature_level() >= DIVERGENCE_CHECKS {
             self.next_mark_at = Some(cx.now + MARK_DELAY);
         }
     }
@@ -170,16 +171,18 @@ impl Comparison {
 
     /// Decides whether the state is likely to be small enough to be encoded at the next mark.
     fn may_encode(&self, cx: &Context, reported_size: ReportedSize) -> bool {
-        let snapshot_since_measurement =
-            cx.snapshot.as_ref().filter(|snapshot| snapshot.at.index > self.measured_index);
-        // Without such a snapshot, a measurement at a mark overrules a state machine that underestimates its size.
-        if snapshot_since_measurement.is_some() && reported_size == ReportedSize::Small {
-            return true;
-        }
-        let last_known_bytes = match snapshot_since_measurement {
+        let last_known_bytes = if let Some(snapshot) = &cx.snapshot
+            && snapshot.at.index > self.measured_index
+        {
+            // The state machine's report overrules the size of a snapshot. It does not overrule a later measurement at a mark,
+            // because it may underestimate the size.
+            if reported_size == ReportedSize::Small {
+                return true;
+            }
             // A malformed snapshot counts as empty, so that the state is measured again.
-            Some(snapshot) => ClusterState::machine_state_in(&snapshot.state).map_or(0, <[u8]>::len),
-            None => self.measured_bytes,
+            ClusterState::machine_state_in(&snapshot.state).map_or(0, <[u8]>::len)
+        } else {
+            self.measured_bytes
         };
         let step_bytes = compared_state_bytes_max();
         // The next mark counts, too.
@@ -233,7 +236,8 @@ impl Comparison {
             (None, _) | (_, None) => false,
         };
         if answers_differ || states_differ {
-            // The states may have differed for long. Only the answers show that the divergence began after the previous mark.
+            // The hash of the answers covers only the commands since the previous mark, so it shows where the divergence began.
+            // The hash of the state does not.
             let last_matching_index = answers_differ.then_some(own_mark.previous);
             self.report_difference(
                 cx,
@@ -259,9 +263,10 @@ impl Comparison {
         if self.difference.is_some() {
             return;
         }
+        let own_versions = binary_versions.own.versions().into_inner();
         let difference = Difference {
             node: cx.config.id,
-            supports: binary_versions.own.versions().into_inner(),
+            supports: own_versions,
             leader,
             leader_supports: leader_versions,
             version: cx.cluster_state.version(),
@@ -281,10 +286,10 @@ pub(in crate::node) fn publish_hashes(
     hashes: Hashes,
 ) {
     if cx.is_leader() {
-        let versions = binary_versions.own.versions().into_inner();
+        let (oldest_version, latest_version) = binary_versions.own.versions().into_inner();
         cx.propose_control_entry(ControlEntry::Compare {
             node: cx.config.id,
-            versions,
+            versions: (oldest_version, latest_version),
             mark: mark_index,
             hashes,
         });
@@ -297,11 +302,12 @@ impl Part for Comparison {
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if self.next_mark_at.is_none_or(|due_at| cx.now < due_at) {
+        let Some(due_at) = self.next_mark_at else { return };
+        if cx.now < due_at {
             return;
         }
         self.next_mark_at = None;
-        // Earlier releases hash their state only if the leader has hashed its own at the previous mark.
+        // Only earlier releases read `with_state`. They hash their state if the leader has hashed its own at the previous mark.
         let was_state_hashed = self.marks.back().is_some_and(|mark| mark.hashes.state.is_some());
         cx.propose_control_entry(ControlEntry::Mark { with_state: was_state_hashed });
     }

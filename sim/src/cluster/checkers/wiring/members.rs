@@ -1,4 +1,4 @@
-//! (Ours) Tells the checkers about the members: their binaries, a second cluster, and a forced recovery.
+//! (Ours, not from a paper) Reports membership events to the checkers: joins, removals, upgrades, split brains and forced recoveries.
 //!
 //! A *forced recovery* continues a cluster that has lost its quorum with one node, the *survivor*.
 
@@ -22,7 +22,7 @@ impl Checkers {
         self.formation.has_formed()
     }
 
-    /// Returns whether the disk of `node` records a membership in a cluster.
+    /// Returns whether the disk of `node` records that it belongs to a cluster.
     pub fn is_member(&self, node: u64) -> bool {
         self.durable_promises.is_member(node)
     }
@@ -37,7 +37,7 @@ impl Checkers {
         self.committed.members().removed().iter().map(|node| node.value())
     }
 
-    /// Checks that the ID that a joining node is given was never used before.
+    /// Checks that the ID that a joining node is given (its *enrollment*) was never used before.
     pub fn on_enroll(&mut self, node: NodeId) {
         let is_first_enrollment = self.enrolled_ids.insert(node);
         let verdict = if is_first_enrollment && !self.is_member(node.value()) {
@@ -51,6 +51,7 @@ impl Checkers {
 
     /// Records that an operator wants to remove these nodes. The run does not end before they are removed.
     pub fn on_removal_request(&mut self, nodes: &[u64]) {
+        // `NodeId::new` rejects only 0.
         self.nodes_to_remove.extend(nodes.iter().copied().filter_map(NodeId::new));
     }
 
@@ -87,6 +88,7 @@ impl Checkers {
     ///
     /// `survivor_state` is what the node had before the operator's command, and `recovered_state` is what it has afterwards.
     pub fn on_recovery(&mut self, node: u64, survivor_state: &SurvivorState, recovered_state: &Durable) {
+        // The index at which the new log begins, as the recovery has recorded it; 0 if it has recorded none.
         let log_continues_at = recovered_state.continues_at().unwrap_or_default();
         if let Some(snapshot) = &recovered_state.snapshot {
             self.databases.forget_after(snapshot.at.index);
@@ -104,8 +106,7 @@ impl Checkers {
             recovered_state.hard_state.term,
             self.latest_leader.term,
         ));
-        self.controller = Controller::default();
-        // Committed entries are lost from where the survivor's log differs from the committed log.
+        // The committed entries after the common prefix with the survivor's log are lost.
         let survivor_log = self.log_matching.prefixes_of(&survivor_state.durable);
         let common_prefix_end = self.committed.common_prefix_end(&survivor_log);
         self.applied_commands.on_recovery(common_prefix_end, self.last_index);
@@ -128,6 +129,7 @@ impl Checkers {
         self.clients_after_recovery.on_recovery(self.last_index);
         self.groups.on_recovery();
         // These checkers start over, because all that they know is about the lost cluster.
+        self.controller = Controller::default();
         self.cluster_time = self.cluster_time.cleared();
         self.read_indexes = Default::default();
         self.readiness = Default::default();

@@ -1,12 +1,16 @@
 //! Scenarios about restarts, lost disks and reassignments.
 //!
 //! Numbers that are passed to the fixture are node IDs. At the start, node 1 leads, the nodes 2 and 3 follow, and the nodes 4 and
-//! 5 have no replica. A write returns the unique value of its record. Methods that end in `_without` keep the listed nodes idle.
+//! 5 have no replica. `min_in_sync` is 2. A write returns the unique value of its record.
+//!
+//! Nodes work only when the scenario lets them. To *settle*, they apply metadata, sync and fetch for some rounds, in which no time
+//! passes. As in Kafka, the controller *fences* a node that it considers down, which removes the node from the ISR.
 
 use super::fixture::{Fixture, LAG_MAX, WriteOutcome};
 use crate::cluster::world::identities::node_id;
 
-/// A node sends a fetch, then crashes and loses its disk. The fetch arrives late, and is ignored (KIP-903).
+/// A node sends a fetch, then crashes and loses its disk. The fetch arrives late, and is ignored, because it is from the node's
+/// previous process (KIP-903).
 pub(super) fn late_fetch_of_a_lost_disk(fixture: &mut Fixture) {
     fixture.write_to(1);
     fixture.run_rounds();
@@ -25,7 +29,8 @@ pub(super) fn late_fetch_of_a_lost_disk(fixture: &mut Fixture) {
     assert_eq!(fixture.log_end(3), 1);
 }
 
-/// A node crashes and loses its disk while the proposal to add it to the ISR is in flight.
+/// A node crashes and loses its disk while the proposal to add it to the ISR is in flight. The proposal is rejected, because it
+/// has the epoch of the node's previous process.
 pub(super) fn restart_during_isr_expansion(fixture: &mut Fixture) {
     fixture.write_to(1);
     // Node 3 drops out of the ISR, and then catches up.
@@ -73,7 +78,7 @@ pub(super) fn last_in_sync_loses_disk(fixture: &mut Fixture) {
 pub(super) fn all_lose_power(fixture: &mut Fixture) {
     let committed_value = fixture.write_to(1);
     fixture.run_rounds();
-    // Node 3 drops out while the ISR falls below its minimum size, so it stays eligible. Node 2 does not.
+    // The loss of node 3 takes the ISR below its minimum size, so node 3 stays eligible to lead. Node 2 drops out before that.
     for node in [2, 3, 1] {
         fixture.crash(node);
         fixture.fence(node);
@@ -118,7 +123,7 @@ pub(super) fn lowered_min_in_sync(fixture: &mut Fixture) {
     fixture.run_rounds();
     fixture.fence(2);
     fixture.fence(3);
-    // Node 3 has left the ISR when it was at its minimum size, so it has all committed records.
+    // Nothing was committed after node 3 left, because the ISR was then too small. So node 3 has all committed records.
     assert_eq!(fixture.partition_metadata().eligible, [node_id(3)]);
     fixture.set_min_in_sync(1);
     assert!(fixture.partition_metadata().eligible.is_empty());
@@ -244,8 +249,8 @@ pub(super) fn rolling_restart(fixture: &mut Fixture) {
     assert_eq!(fixture.log_values(2), values);
 }
 
-/// A leader learns late that another node was leader in between. Fetches that followers sent before that no longer
-/// count.
+/// Node 1 loses the leadership and regains it, and applies both changes at once. A fetch from its first leader epoch no longer
+/// advances the high watermark.
 pub(super) fn leader_skips_metadata(fixture: &mut Fixture) {
     let value = fixture.write_to(1);
     fixture.sync(1);
