@@ -91,10 +91,10 @@ pub trait DatabaseApi: Sized {
     ) -> DatabaseResult<Bytes> {
         let needs_later_version =
             encoding::split_command(command).is_some_and(|parts| parts.needed_version > context.version);
-        let decoded = Self::decode_command(command);
+        let decoded_command = Self::decode_command(command);
         let result = if needs_later_version {
             CommandResult::TooEarly(context.version)
-        } else if let Some(command) = decoded {
+        } else if let Some(command) = decoded_command {
             CommandResult::Answer(apply(command)?)
         } else {
             CommandResult::Malformed

@@ -217,10 +217,10 @@ impl Core<'_> {
     fn complete_task(&mut self, kind: TaskKind, completed_count: usize, elapsed: Duration) {
         match kind {
             TaskKind::Apply => {
-                let commands_before = self.cx.stats.applied;
+                let applied_count_before = self.cx.stats.applied;
                 self.cx.count_work(completed_count);
                 self.apply_committed(self.next_entries(completed_count.min(TASK_ENTRIES_MAX)));
-                let command_count = self.cx.stats.applied - commands_before;
+                let command_count = self.cx.stats.applied - applied_count_before;
                 self.state.proposals.throttle.on_applied(&self.cx, command_count, elapsed);
             }
             TaskKind::ReadOnly(calls) => {

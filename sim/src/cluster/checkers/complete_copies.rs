@@ -150,7 +150,10 @@ impl CompleteCopies {
         };
         self.applied_index = at.index;
         // Drops the entries of other terms up to this index, which can no longer be committed.
-        while self.unapplied_entries.first_key_value().is_some_and(|(stale_at, _)| stale_at.index <= at.index)
+        while self
+            .unapplied_entries
+            .first_key_value()
+            .is_some_and(|(oldest_at, _)| oldest_at.index <= at.index)
         {
             self.unapplied_entries.pop_first();
         }

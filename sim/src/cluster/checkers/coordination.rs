@@ -160,12 +160,12 @@ impl Coordination {
         // The cluster state is replayed only to learn the feature level before each entry, so it needs no state machine.
         let (mut cluster_state, _machine_snapshot) = restored.unwrap_or_default();
         for entry in &survivor_state.entries {
-            if let Some(content) = entry.command()
-                && !content.is_empty()
+            if let Some(payload) = entry.command()
+                && !payload.is_empty()
             {
                 self.feature_level = cluster_state.metadata().feature_level();
-                self.apply_entry(entry.at.index, content);
-                cluster_state.apply(entry.at, content, |_command| Bytes::new());
+                self.apply_entry(entry.at.index, payload);
+                cluster_state.apply(entry.at, payload, |_command| Bytes::new());
             }
         }
         for session in self.leases.on_recovery() {
@@ -195,33 +195,33 @@ impl Coordination {
         self.feature_level = feature_level;
         // An empty entry is the no-op with which a new leader begins its term.
         if !self.is_incomplete
-            && let Some(Content::Command(entry)) = content
-            && !entry.is_empty()
+            && let Some(Content::Command(payload)) = content
+            && !payload.is_empty()
         {
-            self.apply_entry(index, entry);
+            self.apply_entry(index, payload);
         }
     }
 
     /// Applies an entry to the models of the sessions, the keys and the locks.
-    fn apply_entry(&mut self, index: LogIndex, entry: &Bytes) {
+    fn apply_entry(&mut self, index: LogIndex, payload: &Bytes) {
         self.command_entries.push(CommandEntry {
             index,
-            content: entry.clone(),
+            content: payload.clone(),
             feature_level: self.feature_level,
         });
-        for session in self.leases.advance_time(index, entry, self.feature_level, self.now_ns) {
+        for session in self.leases.advance_time(index, payload, self.feature_level, self.now_ns) {
             self.transactions.on_session_end(index, session);
         }
-        if self.leases.evicts_session(entry, self.feature_level) {
+        if self.leases.evicts_session(payload, self.feature_level) {
             self.is_incomplete = true;
         }
-        let Some((ticket, command)) = command_in(entry) else {
-            self.leases.open_or_terminate(index, entry, self.feature_level);
+        let Some((ticket, command)) = command_in(payload) else {
+            self.leases.open_or_terminate(index, payload, self.feature_level);
             return;
         };
         // A command in a session has a ticket: the session ID and a sequence number.
         if let Some(ticket) = ticket {
-            if !self.leases.admit_caller(entry, &ticket, command, self.feature_level) {
+            if !self.leases.admit_caller(payload, &ticket, command, self.feature_level) {
                 return;
             }
             match self.leases.apply_command(index, &ticket, command, self.feature_level) {
@@ -238,19 +238,19 @@ impl Coordination {
         if is_application_command {
             return;
         }
-        let applied = CommandContext {
+        let context = CommandContext {
             at: index,
             session: ticket.map(|ticket| ticket.session),
             level: self.feature_level,
         };
         if let Some(transaction) = decode_transaction(command) {
-            if let Some(session) = applied.session {
+            if let Some(session) = context.session {
                 self.transaction_sessions.insert(index, session);
             }
             self.locks.on_transaction(index, &transaction);
-            self.transactions.execute(applied, transaction);
+            self.transactions.execute(context, transaction);
         } else if let Ok(plain_command) = codec::decode(command) {
-            self.transactions.execute_single_key_command(applied, plain_command);
+            self.transactions.execute_single_key_command(context, plain_command);
         }
     }
 
@@ -364,7 +364,7 @@ impl Coordination {
         let healthy_since_ns = (healed_at_ms + shape.recovery_bound_ms()) * MILLISECOND;
         let lifetime_max = Duration::from_secs(SESSION_LIFETIME_SECONDS_MAX)
             .max(Duration::from_millis(shape.call_timeout_ms()));
-        let delay_max = shape.timing().election_timeout.end * 2 + SLOW_DISK_DELAY_MAX;
+        let expiry_delay_max = shape.timing().election_timeout.end * 2 + SLOW_DISK_DELAY_MAX;
         // The store remembers which key prefixes its compacted changes had only if its history began at `SYSTEM_KEYS` or later,
         // and if the run has not lowered the number of those prefixes (`Knob::ChangeGroups`).
         let knows_compacted_keys =
@@ -380,7 +380,7 @@ impl Coordination {
             },
             groups::check_owners(changes),
             groups::check_commits(changes, &self.transaction_sessions),
-            self.leases.check_delays(healthy_since_ns, delay_max),
+            self.leases.check_delays(healthy_since_ns, expiry_delay_max),
             self.transactions.check(self.last_read_index, self.highest_applied_index),
             self.watches.check(changes, self.last_read_index),
             self.locks
@@ -392,11 +392,11 @@ impl Coordination {
     /// Returns the coverage marks that the log and the observations have hit, each with its count.
     pub fn marks(&self) -> [(Mark, u64); 5] {
         let session_end_indexes: BTreeSet<LogIndex> = self.leases.end_indexes();
-        let handovers = self.locks.count_handovers(self.transactions.changes(), &session_end_indexes);
+        let handover_count = self.locks.count_handovers(self.transactions.changes(), &session_end_indexes);
         [
             (Mark::LeaseRenewed, self.leases.renewal_count()),
             (Mark::LeaseEnded, to_u64(session_end_indexes.len())),
-            (Mark::LockPassedOn, to_u64(handovers)),
+            (Mark::LockPassedOn, to_u64(handover_count)),
             (Mark::ConditionUnmet, to_u64(self.transactions.unmet_count())),
             (Mark::ChangeWatched, to_u64(self.watches.delivered_count())),
         ]

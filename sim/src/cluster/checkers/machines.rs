@@ -131,8 +131,8 @@ impl StateMachines {
         };
         if process.has_failed_to_restore {
             process.has_failed_to_restore = false;
-            let previous_failure = process.restore_failed_at.replace(local_time);
-            if previous_failure.is_some_and(|previous_at| local_time < previous_at + RESTORE_BACKOFF) {
+            let previous_failure_at = process.restore_failed_at.replace(local_time);
+            if previous_failure_at.is_some_and(|failed_at| local_time < failed_at + RESTORE_BACKOFF) {
                 return broken(
                     Rule::Efficiency,
                     format!("node {node} fails to restore one snapshot right after another"),
@@ -159,19 +159,19 @@ impl StateMachines {
 
 /// Returns whether an entry has a command for the state machine. An empty command only renews or ends a session.
 fn is_command(entry: &Entry) -> bool {
-    let Some(content) = entry.command() else { return false };
-    command_in(content).is_some_and(|(_ticket, command)| !command.is_empty())
+    let Some(payload) = entry.command() else { return false };
+    command_in(payload).is_some_and(|(_ticket, command)| !command.is_empty())
 }
 
 impl Process {
     fn record_written(&mut self, entry: &Entry) {
-        let Some(content) = entry.command() else { return };
-        if is_timer(content) {
+        let Some(payload) = entry.command() else { return };
+        if is_timer(payload) {
             self.overdue_timer = None;
-            self.record_timer(entry.at, time_in(content));
+            self.record_timer(entry.at, time_in(payload));
         } else if is_command(entry) {
             self.written_command =
-                time_in(content).map(|time| WrittenCommand { index: entry.at.index, time: time.elapsed() });
+                time_in(payload).map(|time| WrittenCommand { index: entry.at.index, time: time.elapsed() });
         }
     }
 
@@ -201,8 +201,8 @@ impl Process {
             overtaking_count: 1,
             last_overtaking: written_command,
         });
-        let is_last_applied = overdue.last_overtaking.index <= indexes.applied;
-        if is_last_applied && overdue.last_overtaking.time + OVERTAKING_INTERVAL <= time {
+        let is_last_counted_applied = overdue.last_overtaking.index <= indexes.applied;
+        if is_last_counted_applied && overdue.last_overtaking.time + OVERTAKING_INTERVAL <= time {
             overdue.overtaking_count += 1;
             overdue.last_overtaking = written_command;
         }

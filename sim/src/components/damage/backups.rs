@@ -260,14 +260,14 @@ fn corrupted_copy(
     let (header, mut rest) = intact_backup.split_at(HEADER_BYTES);
     let mut chunks = Vec::new();
     while let Some(body) = rest.get(CHUNK_HEADER_BYTES..) {
-        let (mut chunk, body_bytes) = codec::decode_prefix(body).expect("the backup is intact");
+        let (mut chunk, body_length) = codec::decode_prefix(body).expect("the backup is intact");
         if corruption == Corruption::ChangesForged
             && let Chunk::Part(changes) = &mut chunk
         {
             forge(rng, changes);
         }
         chunks.push(chunk);
-        rest = &body[body_bytes..];
+        rest = &body[body_length..];
     }
     if is_cluster_backup {
         let Chunk::Head(head) = &chunks[0] else { panic!("the backup of a node begins with its head") };

@@ -466,12 +466,12 @@ impl Engine {
         let target_bytes =
             if self.space.must_trim_journal() { 0 } else { self.settings.journal_target_bytes };
         // One trim deletes only about `TRIMMED_BYTES_MAX`, even if the journal stays above its target.
-        let journal_bytes_max = target_bytes.max(self.header.journal_bytes.saturating_sub(TRIMMED_BYTES_MAX));
+        let stop_at_bytes = target_bytes.max(self.header.journal_bytes.saturating_sub(TRIMMED_BYTES_MAX));
         let mut deletions = Vec::new();
         self.transfer_source.receiver_blocking_trim = None;
-        while self.header.journal_bytes > journal_bytes_max && deletions.len() < TRIMMED_RECORDS_MAX {
-            let oldest = self.committed_view()?.journal(self.header.base_call_count + 1)?;
-            let Some((record_number, encoded_record)) = oldest else { break };
+        while self.header.journal_bytes > stop_at_bytes && deletions.len() < TRIMMED_RECORDS_MAX {
+            let oldest_record = self.committed_view()?.journal(self.header.base_call_count + 1)?;
+            let Some((record_number, encoded_record)) = oldest_record else { break };
             // The last record stays, because it has the version of the rows.
             if record_number >= self.header.head.call_count {
                 break;

@@ -113,7 +113,7 @@ async fn consume_without_group(
         readers.spawn(read_partition(partition_number, requested_start, &position_file));
     }
     let reads_new_partitions = options.follow && options.partition.is_none();
-    let mut first_new_partition = partition_numbers.end;
+    let mut first_partition_without_reader = partition_numbers.end;
     let mut printer = Printer::start(options.format(), options.count)?;
     let mut position_write_ticks = tokio::time::interval(POSITION_WRITE_INTERVAL);
     let result = loop {
@@ -124,10 +124,10 @@ async fn consume_without_group(
                 if reads_new_partitions && let Ok(partition_count) = manager.partitions(topic) {
                     // `--from` does not apply to partitions that are added during the run.
                     let requested_start = None;
-                    for partition_number in first_new_partition..partition_count {
+                    for partition_number in first_partition_without_reader..partition_count {
                         readers.spawn(read_partition(partition_number, requested_start, &position_file));
                     }
-                    first_new_partition = first_new_partition.max(partition_count);
+                    first_partition_without_reader = first_partition_without_reader.max(partition_count);
                 }
             }
             Some(batch) = receiver.recv() => match print_batch(&mut printer, &mut position_file, batch).await {
