@@ -168,9 +168,9 @@ impl ElectionClock {
         let sync_ticks = duration_to_ticks(now.saturating_since(started_at)).min(self.sync_ticks_max());
         let two_syncs_ticks = sync_ticks * 2;
         // The jitter adds up to two more syncs. It reuses the random election timeout, scaled from its range.
-        let offset_in_range = to_u64(self.timeout_ticks).saturating_sub(self.timeout_range.start);
+        let ticks_above_min = to_u64(self.timeout_ticks).saturating_sub(self.timeout_range.start);
         let range_width = self.timeout_range.end - self.timeout_range.start;
-        let jitter_ticks = two_syncs_ticks * offset_in_range / range_width;
+        let jitter_ticks = two_syncs_ticks * ticks_above_min / range_width;
         self.vote_sync.election_grace_until = now + ticks_to_duration(two_syncs_ticks + jitter_ticks);
     }
 

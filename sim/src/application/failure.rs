@@ -57,8 +57,8 @@ impl Failure {
         }
         let fault_lines =
             shown_run.started_faults.iter().map(|window| describe_fault(&shown_run.plan, window));
-        let history_line = shown_run.plan.describe_history_limit().map(|text| format!("  {text}"));
-        sections.push(format_section("Faults", fault_lines.chain(history_line)));
+        let watch_history_line = shown_run.plan.describe_history_limit().map(|text| format!("  {text}"));
+        sections.push(format_section("Faults", fault_lines.chain(watch_history_line)));
         sections.push(format_section(
             "Last events",
             shown_run.log.last_events(|lane| shown_run.plan.lane_label(lane)).into_iter(),
@@ -113,14 +113,15 @@ impl Failure {
     pub(super) fn of_unreached_situations(summary: &Summary, plan: &Plan) -> Option<Failure> {
         let unreached_situations =
             summary.tally.situations.iter().filter(|situation| situation.seed_count == 0);
-        let texts = Vec::from_iter(unreached_situations.map(|situation| format!("{:?}", situation.text)));
-        if texts.is_empty() {
+        let quoted_texts =
+            Vec::from_iter(unreached_situations.map(|situation| format!("{:?}", situation.text)));
+        if quoted_texts.is_empty() {
             return None;
         }
         let text = format!(
             "no seed has an event that contains {}, so the test has not tested that.\n{summary}\n\
              Compare the text with your `tracing` events in the log of one seed ({SEED_VARIABLE}={}), or let the random faults last longer.",
-            texts.join(" or "),
+            quoted_texts.join(" or "),
             plan.seed
         );
         let trace_hash = summary.trace_hash();

@@ -336,9 +336,9 @@ struct RandomFaultsGuard<'a> {
 }
 
 impl RandomFaultsGuard<'_> {
-    fn begin(world: &World, length_ms: u64) -> RandomFaultsGuard<'_> {
+    fn begin(world: &World, duration_ms: u64) -> RandomFaultsGuard<'_> {
         let Controls { chaos, schedule, .. } = &mut *world.controls.borrow_mut();
-        RandomFaultsGuard { world, period_id: chaos.begin_period(length_ms, schedule) }
+        RandomFaultsGuard { world, period_id: chaos.begin_period(duration_ms, schedule) }
     }
 }
 

@@ -123,11 +123,11 @@ impl Hosted {
         to_usize(bytes_per_record.saturating_mul(record_count)).min(bytes_max)
     }
 
-    /// Removes the cached batches, producer state and retention index from `end` on, after the log was truncated.
-    pub(super) fn truncate(&mut self, tails: &mut Tails, end: Offset) {
-        self.tail.truncate(tails, end);
-        self.producers.truncate(end);
-        self.chunks.truncate(end);
+    /// Removes the cached batches, producer state and retention index from `new_log_end` on, after the log was truncated.
+    pub(super) fn truncate(&mut self, tails: &mut Tails, new_log_end: Offset) {
+        self.tail.truncate(tails, new_log_end);
+        self.producers.truncate(new_log_end);
+        self.chunks.truncate(new_log_end);
     }
 
     /// Clears the cached batches, producer state and retention index, after the log was replaced by an empty one.

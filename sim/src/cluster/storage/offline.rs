@@ -74,12 +74,12 @@ pub fn power_loss_rng() -> Stream {
 /// The error that the operator gets.
 pub fn back_up(
     storage: &mut dyn Storage,
-    machine: &mut dyn StateMachine,
+    state_machine: &mut dyn StateMachine,
     owner: &Owner,
     durable: Durable,
 ) -> Result<OfflineBackup, BackupError> {
     let folder = SimFolder::default();
-    back_up_with_database(storage, machine, owner, &folder.attach(), BACKUP_FILE_NAME)?;
+    back_up_with_database(storage, state_machine, owner, &folder.attach(), BACKUP_FILE_NAME)?;
     folder.settle();
     folder.cut(CrashMode::Lost, &mut power_loss_rng());
     let file = folder.attach().open(BACKUP_FILE_NAME)?;

@@ -117,15 +117,15 @@ impl ProductionDisk {
             undo_fatal_damage(folder, &mut self.inventory, owner);
         }
         let has_disk_fault = self.medium.disk_faults().causes_errors();
-        let opened = match self.medium.open(owner, &self.inventory) {
+        let open_result = match self.medium.open(owner, &self.inventory) {
             // Without an active fault, the error is permanent.
             Err(StorageError::Damaged { .. } | StorageError::Open { .. }) if !has_disk_fault => {
                 self.quarantine()?;
                 self.medium.open(owner, &self.inventory)
             }
-            opened => opened,
+            open_result => open_result,
         };
-        let (store, mut durable) = opened?;
+        let (store, mut durable) = open_result?;
         self.medium.settle();
         // After a quarantine, an empty store must not look like that of a new node.
         if self.is_quarantined && durable.standing == FormationState::Fresh {
@@ -331,27 +331,27 @@ impl Medium for SimFolder {
         // A misdirected write lands in the wrong place of the disk.
         let will_misdirect = self.disk_faults().misdirects_by.is_some();
         let folder_before_start = will_misdirect.then(|| self.duplicate());
-        let (mut store, resumed) = open_or_quarantine(&self.attach(), open_store)?;
+        let (mut store, resumed_state) = open_or_quarantine(&self.attach(), open_store)?;
         // A start from the checkpoint lists no batches, but the checkers need them. They come from a full read of the
         // store, or from the inventory if decay would make that read fail.
-        if inventory.has_decayed() && !starts_after_quarantine(&resumed) {
-            return Ok((Box::new(store), inventory.add_batches(resumed)));
+        if inventory.has_decayed() && !starts_after_quarantine(&resumed_state) {
+            return Ok((Box::new(store), inventory.add_batches(resumed_state)));
         }
         // Each start but the first rewrites the last record. If that write is misdirected, only the earlier copy of the
-        // folder still matches `resumed`.
-        let has_booted_before = resumed.boot != BootId::default();
+        // folder still matches `resumed_state`.
+        let has_booted_before = resumed_state.boot != BootId::default();
         let folder_to_read = match folder_before_start {
             Some(folder_before_start) if has_booted_before => folder_before_start,
             _ => self.attach(),
         };
-        match with_batches_from_full_read(resumed, folder_to_read, owner) {
+        match with_batches_from_full_read(resumed_state, folder_to_read, owner) {
             // The full read has found damage that the start has not. Bit rot may have hit the only copy of a batch, and the
             // checkers expect such a node to start empty. So let the store find the damage, and quarantine itself.
             Err(StorageError::Damaged { .. }) => {
                 store.verify_at_next_start();
                 drop(store);
-                let (store, resumed) = open_or_quarantine(&self.attach(), open_store)?;
-                Ok((Box::new(store), with_batches_from_full_read(resumed, self.attach(), owner)?))
+                let (store, resumed_state) = open_or_quarantine(&self.attach(), open_store)?;
+                Ok((Box::new(store), with_batches_from_full_read(resumed_state, self.attach(), owner)?))
             }
             Err(error) => Err(error),
             Ok(durable) => Ok((Box::new(store), durable)),

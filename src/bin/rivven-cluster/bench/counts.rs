@@ -135,16 +135,17 @@ async fn count_build(
 ) -> Result<Vec<Counts>, Failure> {
     let mut row_counts = vec![Counts::default(); options.row_specs().len()];
     for profiler in profilers {
-        let (wrapper, timer_config) = match profiler {
+        let (command_prefix, timer_config) = match profiler {
             // perf attaches to running processes, which keep their default timers.
             Profiler::Perf => (Vec::new(), ""),
             Profiler::Callgrind(callgrind) => (callgrind.wrapper(), SLOW_TIMERS_CONFIG),
         };
         // The metrics use TCP, so they can share the number of the node's UDP port.
-        let config_for = |address: &PeerName| {
+        let extra_config_for = |address: &PeerName| {
             format!("{timer_config}{NO_SNAPSHOTS_CONFIG}{NO_SCRUB_CONFIG}  metrics_address: \"{address}\"\n")
         };
-        let mut cluster = Cluster::start_wrapped(wrapper, program, directory, &config_for).await?;
+        let mut cluster =
+            Cluster::start_wrapped(command_prefix, program, directory, &extra_config_for).await?;
         // The processes are stopped even after a failure.
         let result = count_rows(&mut cluster, profiler, options, &mut row_counts).await;
         cluster.stop().await;

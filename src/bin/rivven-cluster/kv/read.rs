@@ -12,12 +12,12 @@ use super::format::{EXIT_ABSENT, Format, print_bytes, tab_separated_line, to_byt
 use super::json::{Encoding, KeyList};
 use crate::output::{Failure, print_json};
 
-/// Prints the value of a key, now or at the log index `at`. With `raw`, no newline follows it.
+/// Prints the value of a key, now or at the log index `at`. With `omits_newline`, no newline follows it.
 pub(super) async fn get(
     client: &Client,
     key: &OsStr,
     at: Option<LogIndex>,
-    raw: bool,
+    omits_newline: bool,
     format: &Format,
 ) -> Result<ExitCode, Failure> {
     let mut pager = Pager::open(client, Range::key(to_bytes(key)), at).await?;
@@ -36,7 +36,7 @@ pub(super) async fn get(
             let version = if at.is_none() { client.version(to_bytes(key)).await.ok() } else { None };
             print_json(&encoding.key_json(stored_key, entry).with_version(version))?;
         }
-        None if raw => {
+        None if omits_newline => {
             print_bytes(value);
         }
         None => {

@@ -629,12 +629,16 @@ fn decode_opaque(
     let no_decoder_error = || "no decoder is registered for it".to_owned();
     let decoder = manager.decoder(format).ok_or_else(no_decoder_error)?;
     let Ok(Some(opaque_batch)) = OpaqueBatch::decode(&batch.records) else { return Err(no_decoder_error()) };
-    let records = match catch_panic(|| decoder(&opaque_batch)) {
+    let decoded_records = match catch_panic(|| decoder(&opaque_batch)) {
         Ok(decode_result) => decode_result?,
         Err(message) => return Err(format!("its decoder panicked: {message}")),
     };
-    if u32::try_from(records.len()) != Ok(batch.count) {
-        return Err(format!("its decoder returned {} records instead of {}", records.len(), batch.count));
+    if u32::try_from(decoded_records.len()) != Ok(batch.count) {
+        return Err(format!(
+            "its decoder returned {} records instead of {}",
+            decoded_records.len(),
+            batch.count
+        ));
     }
-    Ok(records)
+    Ok(decoded_records)
 }

@@ -202,13 +202,13 @@ impl Writer {
 
     /// Removes up to `batch_bytes` of records from the open batch, and returns those that could be claimed.
     fn claim_batch(&mut self) -> Vec<QueuedRecord> {
-        let mut batch = Vec::<QueuedRecord>::new();
+        let mut claimed_records = Vec::<QueuedRecord>::new();
         let mut claimed_bytes = 0;
         let is_opaque = |queued: &QueuedRecord| matches!(queued.content, Content::OpaqueBatch(_));
         while let Some(candidate) = self.open_batch.front() {
             let record_bytes = self.encoded_bytes(candidate);
             // The first record always fits. An opaque batch is sent alone.
-            if let Some(first_record) = batch.first() {
+            if let Some(first_record) = claimed_records.first() {
                 let needs_own_batch = is_opaque(first_record) || is_opaque(candidate);
                 if needs_own_batch || claimed_bytes + record_bytes > self.settings.batch_bytes {
                     break;
@@ -220,10 +220,10 @@ impl Writer {
             let is_claimed = queued.claim.try_take();
             if is_claimed {
                 claimed_bytes += record_bytes;
-                batch.push(queued);
+                claimed_records.push(queued);
             }
         }
-        batch
+        claimed_records
     }
 
     /// Sends the next batch without waiting for a round.
@@ -256,7 +256,7 @@ impl Writer {
         let payload = opaque_payload.unwrap_or_else(|| Payload::of(records));
         let time_left = latest_deadline.saturating_duration_since(Instant::now());
         let record_count = payload.count();
-        let bytes = payload.bytes();
+        let payload_bytes = payload.bytes();
         // `records` is filled in from the payload when the request is sent, and `stamp` from the producer slot.
         let produce = Produce {
             acks,
@@ -283,7 +283,7 @@ impl Writer {
         };
         let request_deadline = self.target.manager.client().now() + time_left;
         let request = LeaderRequest::begin_batch(&self.target, question, request_deadline, batch);
-        self.in_flight.push_back(InFlightBatch::new(request, producer_slot, bytes, callers, round));
+        self.in_flight.push_back(InFlightBatch::new(request, producer_slot, payload_bytes, callers, round));
     }
 
     /// Handles an event of the oldest batch in flight. If the batch has ended, reports its result to its callers.
@@ -297,7 +297,7 @@ impl Writer {
         let has_failed_attempt = ended_batch.request.has_failed();
         let producer_slot = ended_batch.producer_slot.take();
         let record_count = ended_batch.request.record_count();
-        let bytes = ended_batch.bytes;
+        let payload_bytes = ended_batch.bytes;
         let result = ended_batch.report_to_callers();
         if let Some(producer_slot) = producer_slot {
             self.producer_state.end(producer_slot, &result, record_count);
@@ -308,7 +308,7 @@ impl Writer {
             self.is_pipelining = false;
         }
         if result.is_ok() {
-            self.window.acknowledge(self.target.manager.client().now(), bytes);
+            self.window.acknowledge(self.target.manager.client().now(), payload_bytes);
         }
         let has_recovered = result.is_ok() && has_failed_attempt;
         if has_recovered {

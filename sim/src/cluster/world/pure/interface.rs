@@ -108,11 +108,11 @@ impl<S: StateMachine> DrivenNode<S> {
         }
         match input {
             Input::Message { from, message } => NodeInput::message(from, message.into()),
-            Input::Request { id, from: caller, request } if id.value() <= DRIVER_REQUEST_ID_MAX => {
+            Input::Request { id, from: role, request } if id.value() <= DRIVER_REQUEST_ID_MAX => {
                 let sender = match self.announced_sender {
-                    Some(announced) if announced.principal.role() == caller => announced,
+                    Some(announced) if announced.principal.role() == role => announced,
                     // Without an announcement, the sender has only a role.
-                    Some(_) | None => Sender::from(caller),
+                    Some(_) | None => Sender::from(role),
                 };
                 NodeInput::request(id, sender, request.into())
             }
