@@ -98,11 +98,11 @@ impl ClockImage {
     }
 }
 
-/// Controls the ticks and the election timeout of raft-rs.
+/// Controls the ticks and the election timeout of a raft-rs node, which its methods take as `raw`.
 #[derive(Debug)]
 pub(super) struct ElectionClock {
     rng: Stream,
-    /// Range of election timeouts, in ticks.
+    /// From the shortest to the longest election timeout, in ticks.
     timeout_range: Range<u64>,
     /// Current election timeout, in ticks.
     timeout_ticks: usize,
@@ -199,9 +199,9 @@ impl ElectionClock {
         let successor = raw.raft.lead_transferee?;
         let progress = raw.raft.prs().get(successor)?;
         let is_caught_up = progress.matched == raw.raft.raft_log.last_index();
-        // See "Leadership transfers" in the module documentation.
-        let transfer_ticks_max =
-            if progress.recent_active { self.timeout_range.start * 2 } else { self.sync_ticks_max() };
+        let is_silent = !progress.recent_active;
+        // A silent successor may be syncing its vote. Any other gets twice the shortest timeout.
+        let transfer_ticks_max = if is_silent { self.sync_ticks_max() } else { self.timeout_range.start * 2 };
         let is_within_transfer_timeout =
             self.ticked_until < self.transfer_started_at + ticks_to_duration(transfer_ticks_max);
         if is_caught_up && is_within_transfer_timeout { Some(successor) } else { None }
@@ -227,12 +227,12 @@ impl ElectionClock {
         if now < self.ticked_until + TICK {
             return;
         }
-        let deliverable_ticks = match ticks_until_next_effect(raw, &self.heartbeat_round) {
+        let idle_ticks = match ticks_until_next_effect(raw, &self.heartbeat_round) {
             // Stop just before the tick that has the effect.
             Some(ticks_to_effect) => self.due_ticks(now).min(ticks_to_effect - 1),
             None => self.due_ticks(now),
         };
-        let tick_count = self.drop_excess_ticks(deliverable_ticks);
+        let tick_count = self.drop_excess_ticks(idle_ticks);
         for _ in 0..tick_count {
             self.tick(raw);
         }
@@ -321,13 +321,15 @@ impl ElectionClock {
         let log = &raw.raft.raft_log;
         // `is_singleton` of raft-rs misses a joint membership whose old and new voter are the same node.
         let is_only_voter = || raw.raft.prs().conf().voters().ids().iter().all(|id| id == raw.raft.id);
-        if raw.raft.state != StateRole::Leader && log.persisted != log.last_index() && is_only_voter() {
+        let is_log_durable = || log.persisted == log.last_index();
+        if raw.raft.state != StateRole::Leader && !is_log_durable() && is_only_voter() {
             return;
         }
         let is_heartbeat_postponed = self.heartbeat_round.postponed_ticks(&raw.raft) > 0;
         self.heartbeat_round.on_tick();
         // To postpone a heartbeat, only the counter for the quorum check advances. The quorum check itself is never postponed.
-        if is_heartbeat_postponed && raw.raft.election_elapsed + 1 < raw.raft.election_timeout() {
+        let is_quorum_check_due = raw.raft.election_elapsed + 1 >= raw.raft.election_timeout();
+        if is_heartbeat_postponed && !is_quorum_check_due {
             raw.raft.election_elapsed += 1;
             return;
         }

@@ -31,7 +31,7 @@ pub struct Failure {
 pub(super) enum FaultOrigin {
     /// They were drawn from the seed.
     Seed,
-    /// The plan in the file that [`PLAN_VARIABLE`] names.
+    /// The plan in the file that the environment variable [`PLAN_VARIABLE`] names.
     File(PathBuf),
     /// The plan that the test has passed to [`Simulation::replay`](super::Simulation::replay).
     Embedded,
@@ -41,6 +41,7 @@ impl Failure {
     /// Formats an explanation, and writes its plan, its timeline and its log.
     pub(super) fn new(explanation: &Explanation, origin: &FaultOrigin, invocation: &Invocation) -> Failure {
         let Explanation { original, shrunk, nondeterminism } = explanation;
+        // The faults, the events and the files are those of the shrunk run, if there is one.
         let shown_run = shrunk.as_ref().unwrap_or(original);
         let seed = original.plan.seed;
         let mut sections = vec![format!("seed {seed} fails {}", describe_failure(failure_of(original)))];
@@ -109,7 +110,7 @@ impl Failure {
     /// Explains that no seed has reached some situations. Returns `None` if all were reached.
     ///
     /// A situation is a text that some `tracing` event must contain. No single seed is at fault, so the failure reports the first
-    /// one, whose empty plan is `plan`.
+    /// seed. `plan` is a plan of that seed without faults.
     pub(super) fn of_unreached_situations(summary: &Summary, plan: &Plan) -> Option<Failure> {
         let unreached_situations =
             summary.tally.situations.iter().filter(|situation| situation.seed_count == 0);

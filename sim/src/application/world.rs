@@ -1,7 +1,7 @@
 //! [`World`]: what a test controls in one run.
 //!
-//! A test runs inside a runtime, where it cannot start or drop another one. So its methods only change the controls, which the
-//! scheduler applies right after the step of the test, in the same millisecond.
+//! A test runs inside a tokio runtime, where it cannot start or drop the runtime of a process. So the methods of [`World`] only
+//! change the [`Controls`], which the scheduler applies right after the step of the test, in the same millisecond.
 
 use core::cell::RefCell;
 use core::fmt;
@@ -44,6 +44,7 @@ pub(super) const RESTART_DELAY_MS: Range<u64> = 100..1000;
 /// A method that takes the number of a host panics if there is no such host.
 #[derive(Clone)]
 pub struct World {
+    /// What all hosts share. Its `site` has the seed and the parameters (the `shape`) of the run.
     context: Arc<Context>,
     pub(super) controls: Rc<RefCell<Controls>>,
 }
@@ -258,6 +259,7 @@ impl World {
         let starts_with_letter = name.starts_with(|first: char| first.is_ascii_alphabetic());
         let has_valid_characters =
             name.chars().all(|character| character.is_ascii_alphanumeric() || "-_.".contains(character));
+        // No host of a program has this name, so it resolves only if it is reserved, like `test` and `localhost`.
         let is_reserved = self.context.resolve(name).is_ok();
         let is_valid_name = starts_with_letter && has_valid_characters && !is_reserved;
         assert!(

@@ -103,6 +103,7 @@ fn describe(event: &Event) -> String {
             format!("the database failed on {reader}: {reason:?}")
         }
         Event::ReaderDropped { reader, .. } => format!("ended {reader}, which retained too much"),
+        // `rows` is the log index up to which the rows of the database are current.
         Event::DatabaseAdopted { rows: index, .. } => format!("continues with its database at index {index}"),
         Event::Problem(problem) => format!("ATTENTION: {problem}"),
         Event::ProblemEnded(problem) => format!("resolved: {problem}"),
@@ -111,7 +112,7 @@ fn describe(event: &Event) -> String {
             "many nodes seem to have failed at once: they are fenced one at a time".to_owned()
         }
         Event::Metadata { at, .. } => format!("the metadata changed at {at}"),
-        Event::Resigning { to, unfitness, .. } => match unfitness {
+        Event::Resigning { to, unfitness: reason_to_resign, .. } => match reason_to_resign {
             Some(reason) => format!("transfers its leadership to node {to}, because {reason}"),
             None => format!("transfers its leadership to node {to}, which has a higher priority"),
         },

@@ -1,4 +1,6 @@
 //! `session`: lists and ends the sessions of clients.
+//!
+//! A *place* is a session's entry in the queue of a lock, election, semaphore, barrier or service.
 
 use rivven_cluster::access::Principal;
 use rivven_cluster::client::{SessionPlace, SessionStatus};
@@ -55,6 +57,7 @@ fn parse_selector(text: &str) -> Result<SessionSelector, String> {
     text.parse().map(SessionSelector::Of).map_err(|error| format!("{error}; or the ID of a session"))
 }
 
+/// Runs the `session` command.
 pub async fn session(options: &Options) -> Result<(), Failure> {
     let action = &options.action;
     let (Action::List { connection, .. } | Action::End { connection, .. }) = action;
@@ -106,7 +109,6 @@ fn print_session(session: &SessionStatus) {
     if let Some(description) = &session.description {
         println!("{indent}{}", String::from_utf8_lossy(description).escape_debug());
     }
-    // A place is an entry in the queue of a lock, election, semaphore, barrier or service.
     for place in &session.places {
         let waiting_note = if place.is_waiting { " (waiting)" } else { "" };
         println!("{indent}{} {:?}{waiting_note}", queue_kind(place), place.name);

@@ -1,6 +1,7 @@
 //! Builds the parts of a node, and recovers them from its durable state.
 //!
 //! *Formation* is the protocol that bootstraps (*founds*) or joins a cluster. [`Durable::standing`] is its persisted state.
+//! `cx.gate` collects the node's disk writes, and holds back the messages that depend on them.
 
 use crate::application::state_machine::StateMachine;
 use crate::base::id::BootId;
@@ -74,7 +75,7 @@ impl Core<'_> {
     }
 
     fn recover_member(&mut self, recovered: Recovered) -> Result<(), StartError> {
-        // A cluster that has never had a leader is still new: its log has nothing but the initial snapshot.
+        // A cluster that has never had a leader is still new: it has only the initial snapshot, whose position is `BIRTH`.
         let is_new_cluster = recovered.snapshot.at == BIRTH && recovered.entries.is_empty();
         self.cx.bootstrapped_at = is_new_cluster.then_some(self.cx.now);
         let supported_versions = &self.state.binary_versions.own;
@@ -91,11 +92,14 @@ impl Core<'_> {
     }
 
     pub(super) fn start_raft(&mut self, recovered: Recovered) -> Result<(), RecoveryError> {
+        // The state machine's initial state is needed only to bootstrap a cluster.
         self.host.forget_initial_state();
         self.cx.access.track_entries(&recovered.entries);
         self.state.sightings.load_coexistence(&recovered.entries);
-        self.cx.gate.log_end =
-            recovered.entries.last().map_or(recovered.snapshot.at, |last_entry| last_entry.at);
+        self.cx.gate.log_end = match recovered.entries.last() {
+            Some(last_entry) => last_entry.at,
+            None => recovered.snapshot.at,
+        };
         let cx = &mut self.cx;
         let raft = Raft::start(
             cx.config.id,
@@ -108,7 +112,7 @@ impl Core<'_> {
         )?;
         let raft = cx.raft.insert(raft);
         if cx.driver.runs_executor {
-            // The executor pulls committed entries at its own pace, so Raft must not push them.
+            // The executor, which calls the state machine, pulls committed entries at its own pace. So Raft must not push them.
             raft.disable_commit_outputs();
         }
         self.state.for_each_part(|part| part.handle_raft_started(&mut self.cx));
@@ -137,7 +141,8 @@ fn start_formation(
     let mut formation = Formation::start(config.id, address, peers, formation_state, seed, now)
         .with_bootstrap_policy(bootstrap_policy);
     let dns_cache_time = config.limits.address_cache_time;
-    if !dns_cache_time.is_zero() {
+    let is_address_check_enabled = !dns_cache_time.is_zero();
+    if is_address_check_enabled {
         // Before it bootstraps alone, the node must reach itself at its advertised address.
         formation = formation.proving_address(dns_cache_time);
     }

@@ -8,8 +8,9 @@
 //!
 //! # Design
 //!
-//! Only the plan is stored, not its progress. The next step is always computed from the plan and the *current* state of
-//! each partition, so neither a controller failover nor a lost command affects the outcome.
+//! A plan has one [`Change`] for each partition that moves. Only the plan is stored, not its progress. The next step is
+//! always computed from the plan and the *current* state of each partition ([`Now`]), so neither a controller failover
+//! nor a lost command affects the outcome.
 //!
 //! Each step changes one replica of a partition, and the next step starts when the new replica is in sync. There are
 //! two exceptions. Outgoing replicas that are out of sync are all replaced in one step, because a step that kept one of
@@ -196,7 +197,7 @@ pub(crate) fn select(
     let mut ready_steps = Vec::new();
     let mut is_any_at_risk = false;
     for Step { partition, state, status } in steps {
-        // Without a leader there is nothing to copy from, so holding back the others would not help.
+        // A partition without a leader has nothing to copy from, so holding back other partitions would not help it.
         if state.leader.is_some() && state.is_at_risk() {
             is_any_at_risk = true;
         }
@@ -267,9 +268,9 @@ fn next_target(change: &Change, state: &Now<'_>) -> Vec<NodeId> {
     let mut target = state.replicas.to_vec();
     let is_outgoing_and_out_of_sync =
         |node: &NodeId| !change.to.contains(node) && !state.in_sync.contains(node);
-    // All outgoing replicas that are out of sync are replaced in this step. If there are none, one replica is.
-    let replaced_count =
-        state.replicas.iter().filter(|node| is_outgoing_and_out_of_sync(node)).count().max(1);
+    let out_of_sync_count = state.replicas.iter().filter(|node| is_outgoing_and_out_of_sync(node)).count();
+    // A step replaces all outgoing replicas that are out of sync, or else a single replica.
+    let replaced_count = out_of_sync_count.max(1);
     for _ in 0..replaced_count {
         let incoming_node = change.to.iter().find(|node| !target.contains(node));
         let outgoing_position = target

@@ -37,7 +37,7 @@ pub(super) struct Hosted {
     pub(super) chunks: Chunks,
     /// High watermark when the last write batch was closed.
     closed_high_watermark: Offset,
-    /// Start and end of the log when the last write batch was closed.
+    /// Start and end of the log (its *mark*) when the last write batch was closed.
     closed_mark: Mark,
     /// Followers that have sent a fetch and wait for new records.
     pub(super) parked: SortedMap<NodeId, Parked>,
@@ -91,7 +91,8 @@ impl Hosted {
     /// records, it also inherits the disk read.
     pub(super) fn park(&mut self, follower: NodeId, fetch: Fetch) {
         let mut parked = Parked::new(fetch);
-        parked.needs_update = fetch.log_start() < self.replica.log().start;
+        let has_stale_log_start = fetch.log_start() < self.replica.log().start;
+        parked.needs_update = has_stale_log_start;
         if let Some(previous) = self.parked.remove(&follower) {
             parked.is_queued = previous.is_queued;
             let is_retry = previous.fetch == fetch;
@@ -157,8 +158,9 @@ impl Hosted {
     pub(super) fn assert_invariants(&self) {
         self.replica.assert_invariants();
         let log = self.replica.log();
-        let is_non_durable_part_cached = log.durable == log.end
-            || self.tail.start_offset().is_some_and(|tail_start| tail_start <= log.durable);
+        let durable_end = log.durable;
+        let is_non_durable_part_cached = durable_end == log.end
+            || self.tail.start_offset().is_some_and(|tail_start| tail_start <= durable_end);
         assert!(is_non_durable_part_cached, "what is not on the disk is in memory");
         assert!(self.tail.end_offset().is_none_or(|end| end == log.end), "the tail is the end of the log");
         assert!(self.producers.end() <= log.end, "the producers' batches are in the log");
@@ -178,7 +180,7 @@ pub(super) struct ClosedWrite {
 pub(super) struct Parked {
     pub(super) fetch: Fetch,
     /// Whether the follower gets a newer high watermark or log start even without records. It is set when the follower repeats
-    /// this fetch, or lacks a deletion.
+    /// this fetch, or when its log start is behind the leader's.
     pub(super) needs_update: bool,
     /// Whether it is queued until the follower's [flow control window](super::window) has room.
     pub(super) is_queued: bool,
@@ -263,7 +265,7 @@ pub(super) struct PendingRead {
     pub(super) reader: Reader,
     /// Bytes that the read has reserved in the flow control window of its follower, or in the mailbox of its consumer.
     pub(super) reserved_bytes: usize,
-    /// `None` unless the reader is a request in an exchange.
+    /// Where the answer goes, if the consumer's request came in an *exchange*, which bundles the requests for one node.
     pub(super) origin: Option<QuestionOrigin>,
 }
 

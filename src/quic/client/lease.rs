@@ -121,7 +121,7 @@ impl Client {
         let renewal = renew(session.clone(), renewal_stopped.set_on_drop(true));
         let renewal_task = self.spawn(&runtime, renewal);
         let shared = Shared { renewal_task, queue_entry_count: AtomicU64::new(0), runtime };
-        // Dropping the last clone of this session revokes the lease. The task's earlier clone does not count.
+        // Dropping the last clone of this session revokes the lease. The renewal task's earlier clone does not count.
         let session = session.with_end_on_drop();
         Ok(Lease {
             session,
@@ -160,7 +160,10 @@ async fn renew(session: ClientSession, _renewal_stopped: SetOnDrop<bool>) {
         match timeout_at(wake_at, take_first_ready(&mut renewals_in_flight)).await {
             Ok(Ok(())) => {}
             // The certificate is revoked or invalid, or an operator has ended the session.
-            Ok(Err(ClientError::Rejected(Rejection::Denied(_)))) => return session.mark_lease_lost(),
+            Ok(Err(ClientError::Rejected(Rejection::Denied(_)))) => {
+                session.mark_lease_lost();
+                return;
+            }
             Ok(Err(_)) => sleep(RETRY_DELAY).await,
             // No answer in time. The node may be gone although its connection is still open, so try another node next.
             Err(_elapsed) => client.prefer_next_node(),
@@ -226,8 +229,8 @@ impl Lease {
     #[must_use]
     pub fn remaining(&self) -> Option<Duration> {
         let remaining = self.remaining_ignoring_shutdown()?;
-        let is_draining = self.session.client().has_reached(Stage::Draining);
-        if is_draining { None } else { Some(remaining) }
+        let is_shutting_down = self.session.client().has_reached(Stage::Draining);
+        if is_shutting_down { None } else { Some(remaining) }
     }
 
     /// Like [`Lease::remaining`], but does not count a shutdown as a loss.

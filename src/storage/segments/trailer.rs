@@ -6,12 +6,12 @@
 //!   directory:   for each partition, in ascending order:  topic 8 │ number 4 │ offset of its section 8 │ length 4
 //! ```
 //!
-//! The numbers are sizes in bytes. A read finds its section by a binary search in the directory, so it need not load the
-//! sections of other partitions.
+//! The numbers are sizes in bytes. A *block* encodes the positions of consecutive batches. A read finds its section by a binary
+//! search in the directory, so it need not load the sections of other partitions.
 //!
 //! The trailer holds nothing that the records lack. If it is missing or damaged, the segment is scanned. The checksums are
-//! seeded with the segment's number and the end of its records, so a stale trailer in a recycled file is invalid. Releases
-//! without trailers ignore one, as they ignore all stale bytes after the last record.
+//! seeded with the `owner_hash` of the node and its cluster, the segment's number and the end of its records, so a stale trailer
+//! in a recycled file is invalid. Releases without trailers ignore one, as they ignore all stale bytes after the last record.
 
 use core::cmp::Ordering;
 
@@ -56,11 +56,12 @@ pub(super) fn encode(positions: &BatchPositions, owner_hash: u64, segment: &Segm
         bytes.extend_from_slice(&encoded_blocks);
     }
     let trailer_length = to_u64(bytes.len() + directory.len() * DIRECTORY_ENTRY_BYTES + SECTION_COUNT_BYTES);
-    let fits_behind_records = trailer_length <= segment.length.saturating_sub(segment.end);
-    if !fits_behind_records {
+    let SegmentInfo { length: file_length, end: records_end, .. } = *segment;
+    let unused_bytes = file_length.saturating_sub(records_end);
+    if trailer_length > unused_bytes {
         return None;
     }
-    let trailer_offset = segment.length - trailer_length;
+    let trailer_offset = file_length - trailer_length;
     for entry in &mut directory {
         entry.offset += trailer_offset;
         entry.encode_into(&mut bytes);

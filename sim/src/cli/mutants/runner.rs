@@ -1,6 +1,8 @@
 //! Runs the simulator that contains all mutants, with one of them enabled.
 //!
-//! Each child process performs a *hunt*: it runs seeds until one fails, and prints a [`HuntResult`] as JSON.
+//! Each child process performs a *hunt*: it runs seeds until one fails, and prints a [`HuntResult`] as JSON. A *witness* is a
+//! recorded run that fails with a mutant. The *world* of a mutant is the simulation that detects it: of a whole cluster, or of
+//! one component.
 
 use core::time::Duration;
 use std::io::Write as _;
@@ -24,7 +26,7 @@ use crate::cli::hunt::HuntResult;
 const ABLATION_SEEDS_MAX: u64 = 100;
 /// A component world gets this many times more seeds than a cluster world, because most of its runs take only a millisecond.
 const COMPONENT_SEEDS_PER_CLUSTER_SEED: u64 = 200;
-/// The flag that keeps a hunt from shrinking the scenario that fails.
+/// The flag that allows no runs for shrinking the scenario that fails.
 const NO_SHRINKING: &str = "--runs=0";
 
 /// Searches for failing runs in processes of the mutated simulator, each on one thread.
@@ -76,7 +78,8 @@ impl Runner<'_> {
     pub(super) fn hunt_with_plan(&self, mutant: &Mutant, scenario: &Scenario) -> Result<HuntResult, String> {
         let mut command = self.hunt_command_with_mutant(mutant);
         let _plan_file = attach_plan_file(&mut command, scenario)?;
-        self.run_hunt(command, self.arguments.from, self.arguments.seeds.div_ceil(10))
+        let Arguments { from: first_seed, seeds: seed_count, .. } = self.arguments;
+        self.run_hunt(command, *first_seed, seed_count.div_ceil(10))
     }
 
     /// Runs new seeds, each of which generates its own faults.
@@ -107,7 +110,8 @@ impl Runner<'_> {
     ) -> Result<HuntResult, String> {
         let mut command = self.hunt_command_with_mutant(mutant);
         command.args(["--world", &mutant.world, NO_SHRINKING, "--without", kind.name()]);
-        self.run_hunt(command, self.arguments.from, self.arguments.seeds.min(ABLATION_SEEDS_MAX))
+        let seed_count = self.arguments.seeds.min(ABLATION_SEEDS_MAX);
+        self.run_hunt(command, self.arguments.from, seed_count)
     }
 
     /// Returns the command that hunts in the world of a mutant, without enabling the mutant.
@@ -116,6 +120,7 @@ impl Runner<'_> {
         if mutant.has_cluster_world() {
             command.args(["hunt", "--jobs=1"]);
         } else {
+            // The name of a component world is a subcommand with its flags.
             command.args(mutant.world.split(' ')).arg("--hunt");
         }
         command

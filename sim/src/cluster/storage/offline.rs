@@ -1,6 +1,6 @@
 //! Recovers, backs up and restores the disks of stopped nodes, as an operator does.
 //!
-//! It runs the production code on a store that no process has open.
+//! It runs the production code on a store that no process has open. The [`Owner`] of a store is its node and that node's cluster.
 
 use rivven_cluster::driver::backup::{Backup, BackupError, Contents, back_up_with_database};
 use rivven_cluster::driver::{FileBytes as _, Folder as _, Owner, SegmentStorage, Storage};
@@ -52,6 +52,7 @@ pub fn recover(
     owner: &Owner,
     wall_clock: WallSeconds,
 ) -> Result<SurvivorState, BackupError> {
+    // `Storage::recover` only reads the persisted state.
     let durable = storage.recover()?;
     // `survive_at` prepares the write that forces a cluster of one node.
     let recovery = durable.survive_at(owner.node, wall_clock)?;
@@ -80,15 +81,18 @@ pub fn back_up(
 ) -> Result<OfflineBackup, BackupError> {
     let folder = SimFolder::default();
     back_up_with_database(storage, state_machine, owner, &folder.attach(), BACKUP_FILE_NAME)?;
+    // Complete the pending disk commands, and then cut the power.
     folder.settle();
     folder.cut(CrashMode::Lost, &mut power_loss_rng());
-    let file = folder.attach().open(BACKUP_FILE_NAME)?;
-    let mut bytes = vec![0; to_usize(file.length()?)];
-    file.read(0, &mut bytes)?;
+    let file_handle = folder.attach().open(BACKUP_FILE_NAME)?;
+    let mut bytes = vec![0; to_usize(file_handle.length()?)];
+    file_handle.read(0, &mut bytes)?;
     Ok(OfflineBackup { durable, file: bytes })
 }
 
 /// Opens and checks a backup, and passes it to `write_to_disk`, which restores it to a disk.
+///
+/// The restored node derives its new log index and term from `wall_clock`.
 ///
 /// # Errors
 ///
@@ -105,6 +109,7 @@ pub fn restore(
     if let Some(database) = database {
         backup = backup.with_database(database);
     }
+    // A restore includes a forced recovery, which makes this node the only member.
     let recovery = backup.survivor()?;
     let holdings = recovery.holdings(owner.node).map_err(StartError::from)?;
     write_to_disk(backup)?;

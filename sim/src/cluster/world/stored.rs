@@ -1,8 +1,8 @@
 //! A production store on a simulated medium, used as the disk of a node.
 //!
-//! A *cut* is a crash: the process is killed or the power fails. It can interrupt any disk command since the medium last
-//! *settled*. *Decay* is the corruption of stored records while the node runs. The [`Inventory`] tracks what the store
-//! should hold. `attach` returns the handle through which a new process uses a medium.
+//! A *crash* (on a medium, `cut`) kills the process or cuts the power. It can interrupt any disk command since the medium last
+//! *settled*, that is, completed its pending commands. *Decay* is bit rot in the records of a running node. The [`Inventory`]
+//! tracks what the store should hold. `attach` returns the handle through which a new process uses a medium.
 
 use bytes::Bytes;
 #[cfg(feature = "cluster")]
@@ -128,7 +128,8 @@ impl ProductionDisk {
         let (store, mut durable) = open_result?;
         self.medium.settle();
         // After a quarantine, an empty store must not look like that of a new node.
-        if self.is_quarantined && durable.standing == FormationState::Fresh {
+        let looks_like_new_node = durable.standing == FormationState::Fresh;
+        if self.is_quarantined && looks_like_new_node {
             durable = Durable { standing: FormationState::Damaged, ..Durable::default() };
         }
         self.inventory.on_opened(&durable);
@@ -219,7 +220,7 @@ impl ProductionDisk {
     /// Crashes the process that has the store open.
     pub(super) fn cut(&mut self, crash_mode: CrashMode, rng: &mut Stream) -> InterruptedWrite {
         let was_writing = core::mem::take(&mut self.is_writing);
-        // Cut the medium first: writes that the store makes while it is dropped must not be saved.
+        // Crash the medium first: writes that the store makes while it is dropped must not be saved.
         let loss = self.medium.cut(crash_mode, rng);
         self.store = None;
         if loss.has_lost_data() {
@@ -337,8 +338,8 @@ impl Medium for SimFolder {
         if inventory.has_decayed() && !starts_after_quarantine(&resumed_state) {
             return Ok((Box::new(store), inventory.add_batches(resumed_state)));
         }
-        // Each start but the first rewrites the last record. If that write is misdirected, only the earlier copy of the
-        // folder still matches `resumed_state`.
+        // Each start but the first rewrites the last record of the log. If that write is misdirected, only the earlier copy
+        // of the folder still matches `resumed_state`.
         let has_booted_before = resumed_state.boot != BootId::default();
         let folder_to_read = match folder_before_start {
             Some(folder_before_start) if has_booted_before => folder_before_start,

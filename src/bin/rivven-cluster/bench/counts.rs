@@ -53,6 +53,7 @@ struct Counts {
     page_faults: Option<f64>,
 }
 
+/// One row of the output: a workload with a number of callers.
 #[derive(Debug, Serialize)]
 struct Row {
     /// Name of the workload, such as `produce/6`.
@@ -136,7 +137,7 @@ async fn count_build(
     let mut row_counts = vec![Counts::default(); options.row_specs().len()];
     for profiler in profilers {
         let (command_prefix, timer_config) = match profiler {
-            // perf attaches to running processes, which keep their default timers.
+            // perf attaches to running processes, so they need no prefix, and keep their default timers.
             Profiler::Perf => (Vec::new(), ""),
             Profiler::Callgrind(callgrind) => (callgrind.wrapper(), SLOW_TIMERS_CONFIG),
         };
@@ -175,8 +176,8 @@ async fn count_rows(
             Profiler::Perf => {
                 // More callers complete more operations per second, so they need more for a run of similar length.
                 let operation_count = (5000 + 400 * caller_count).min(150_000);
-                let warm_up = Pacing::RequestCount(operation_count / 8);
-                generator.run(workload, caller_count, warm_up).await?;
+                let warm_up_count = operation_count / 8;
+                generator.run(workload, caller_count, Pacing::RequestCount(warm_up_count)).await?;
                 let perf = Perf::start(&process_ids).await?;
                 generator.run(workload, caller_count, Pacing::RequestCount(operation_count)).await?;
                 let totals = perf.stop().await?;

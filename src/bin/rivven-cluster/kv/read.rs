@@ -40,7 +40,8 @@ pub(super) async fn get(
             print_bytes(value);
         }
         None => {
-            print_bytes(&tab_separated_line(&[value]));
+            let value_with_newline = tab_separated_line(&[value]);
+            print_bytes(&value_with_newline);
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -96,8 +97,8 @@ pub(super) struct Pager<'a> {
     client: &'a Client,
     /// `None` after the last page.
     next_scan: Option<Scan>,
-    /// Whether the user has chosen the log index. If it is compacted, a pinned read fails, and any other read continues
-    /// with the current keys.
+    /// Whether the user has chosen (*pinned*) the log index. If it is compacted, a pinned read fails, and any other read
+    /// continues with the current keys.
     is_index_pinned: bool,
     /// Number of keys that may still be read.
     remaining_key_count: usize,
@@ -140,7 +141,8 @@ impl<'a> Pager<'a> {
 
     pub(super) async fn next(&mut self) -> Result<Option<Page>, ClientError> {
         let Some(scan) = self.next_scan.take() else { return Ok(None) };
-        let scan = Scan { limit: self.remaining_key_count.min(SCANNED_MAX), ..scan };
+        let page_key_limit = self.remaining_key_count.min(SCANNED_MAX);
+        let scan = Scan { limit: page_key_limit, ..scan };
         let page = match self.client.scan(scan.clone()).await {
             Err(ClientError::Refused(Refusal::Compacted(_))) if !self.is_index_pinned => {
                 eprintln!(

@@ -2,6 +2,9 @@
 //!
 //! The sans-IO [`Reader`] tracks the position and decides what to ask next. The consumer sends that as a [`Question`] to the
 //! partition's leader through its [`Fetcher`], and decodes the [`Answer`].
+//!
+//! A position is *validated* ([`Consumer::is_checked`]) once the leader's log is known to match what was read. An *exchange*
+//! bundles the requests for one node. Only an exchange supports ranges and reading ahead, and only its reply has a cluster ID.
 
 mod budgeted;
 mod fetcher;
@@ -331,7 +334,7 @@ impl Consumer {
         }
     }
 
-    /// Returns the ID of the partition: from the position if there is one, and otherwise from the last answer.
+    /// Returns the ID of the partition: from the position if there is one, and otherwise the last one that was known.
     fn known_partition_id(&self) -> Option<PartitionId> {
         self.position().map(RecordPosition::partition).or(self.partition_id)
     }
@@ -402,7 +405,7 @@ impl Consumer {
         let (route, mut answer) = match (route, result) {
             (Some(route), Ok(answer)) => (route, Ok(answer)),
             (Some(route), Err(Unanswered::Refused(error))) => (route, Err(error)),
-            // A reused request was meant for the old topic, but this read is not. The next request goes to the new topic.
+            // The fetcher has reused an earlier call's request for the old topic. This call accepts the new topic, so retry.
             (_, Err(Unanswered::Failed(PartitionError::TopicReplaced(_))))
                 if expected_partition.is_none() =>
             {
@@ -433,8 +436,8 @@ impl Consumer {
         }
         match step {
             ReaderStep::Records(_) if self.is_checked() => {
-                // Reading ahead needs exchanges (batched requests), and only their replies have a cluster ID.
-                let may_read_ahead = cluster_id.is_some() && bytes_max > ONE_BATCH_BYTES;
+                let came_in_exchange = cluster_id.is_some();
+                let may_read_ahead = came_in_exchange && bytes_max > ONE_BATCH_BYTES;
                 if may_read_ahead && let Ok(Answer::Consumed { batches, .. }) = &answer {
                     self.fetcher.read_ahead(
                         &self.target,
@@ -568,6 +571,7 @@ impl Consumer {
                 Request::Ask { partition: route.partition, epoch: Some(route.epoch), ask: partition_request };
             let deadline = Instant::now() + FETCH_WAIT + client.request_timeout();
             let reply = client.attempt(&address, request, deadline).await;
+            // `Told` is the reply to `Ask`.
             if let Ok(Reply::Told(Ok(answer))) = reply
                 && matches!(&answer, Answer::Consumed { batches, .. } if !batches.is_empty())
             {
@@ -595,7 +599,8 @@ fn decode_whole_batch(
     _next_offset: Offset,
     items: &mut Vec<Batch>,
 ) -> Result<(), ConsumeFailure> {
-    if !records::is_sound(&batch.records) {
+    let has_valid_checksum = records::is_sound(&batch.records);
+    if !has_valid_checksum {
         return Err(ConsumeFailure::Damaged { offset: batch.first, error: RecordsError::Checksum });
     }
     items.push(batch.clone());

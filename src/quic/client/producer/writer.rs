@@ -48,11 +48,11 @@ const LINGER_MIN: Duration = Duration::from_secs(1);
 pub(super) struct Writer {
     target: TargetPartition,
     settings: ProducerSettings,
-    /// Makes this writer send its partial batches together with those of the other partitions.
+    /// Makes this writer send a partial batch in a *round*, together with those of the other partitions.
     rounds: Arc<Rounds>,
     /// The producer IDs and sequence numbers by which the leader drops duplicates.
     producer_state: ProducerState,
-    /// Records for the next batch. They are not claimed yet, so their callers can still withdraw them.
+    /// Records for the next batch. Until the writer *claims* a record for a batch, a caller that times out can withdraw it.
     open_batch: VecDeque<QueuedRecord>,
     open_batch_bytes: usize,
     /// The batches that were sent and have no reported result, oldest first.
@@ -101,7 +101,7 @@ impl Writer {
             if can_send_batch && self.is_open_batch_full() {
                 self.send_batch_now();
             } else if let Some(oldest) = self.in_flight.front_mut() {
-                // The records have their own deadlines. Without a timeout, `advance` cannot fail.
+                // The records have their own deadlines. Without a timeout, the wait cannot fail.
                 let wait_timeout = None;
                 tokio::select! {
                     biased;
@@ -132,7 +132,7 @@ impl Writer {
     ///
     /// If the cluster does not support dry runs, this clears the flag, so that the next record tests the partition.
     async fn probe_partition(&self) {
-        // Dry runs need the same feature level as batch fencing.
+        // Dry runs need the same feature level as the fencing of a producer's older batches.
         let supports_dry_runs = self.target.manager.supports_batch_fencing();
         if !supports_dry_runs {
             self.is_failing.store(false, Ordering::Relaxed);
@@ -183,10 +183,10 @@ impl Writer {
 
     /// Returns the time at which the open batch stops waiting for more records, or `None` if it is empty.
     fn linger_deadline(&self) -> Option<Instant> {
-        let ProducerSettings { timeout, patience, .. } = self.settings;
+        let ProducerSettings { timeout, patience: extra_wait, .. } = self.settings;
         let oldest_record = self.open_batch.front()?;
-        // A record's deadline is the time at which it was queued, plus `timeout` and `patience`.
-        let queued_at = oldest_record.caller.deadline - (timeout + patience);
+        // A record's deadline is the time at which it was queued, plus both durations.
+        let queued_at = oldest_record.caller.deadline - (timeout + extra_wait);
         Some(queued_at + LINGER_MIN.max(timeout / 4))
     }
 
@@ -257,7 +257,8 @@ impl Writer {
         let time_left = latest_deadline.saturating_duration_since(Instant::now());
         let record_count = payload.count();
         let payload_bytes = payload.bytes();
-        // `records` is filled in from the payload when the request is sent, and `stamp` from the producer slot.
+        // `records` is filled in from the payload when the request is sent. `stamp`, which is the producer ID and the sequence
+        // number, comes from the producer slot.
         let produce = Produce {
             acks,
             timeout: time_left.min(timeout),

@@ -1,7 +1,7 @@
 //! Drives a node of this build through [`NodeMachine`], as `docs/develop/custom-driver.md` describes.
 //!
 //! The checkers, the trace and the nodes of earlier releases know inputs and outputs as [`Input`] and [`Output`], so the world
-//! observes them in that form.
+//! observes them in that form. A custom driver sees messages and requests only as *opaque* values, which it cannot inspect.
 
 use rivven_cluster::access::Sender;
 use rivven_cluster::machine::Machine;
@@ -14,6 +14,7 @@ const DRIVER_REQUEST_ID_MAX: u64 = u64::MAX >> 1;
 
 /// Something that the world does for a node.
 pub(super) enum DriverAction {
+    /// An output that the world handles as it is, such as a message, a reply or an event.
     Output(Output),
     /// A task of the store. `observed_output` stands for it in the checkers and the trace.
     Task {

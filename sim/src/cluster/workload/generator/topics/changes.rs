@@ -1,7 +1,8 @@
 //! Changes the metadata, with a command or through the partition manager.
 //!
-//! Each result becomes a [claim](Actor::claim): a closure that says whether a state of the model explains the result, or
-//! returns `None` if it cannot tell. `state.metadata_command` is the metadata command that has led to the state, with its outcome.
+//! Each result is [checked against the model](Actor::claim) by a closure, which says whether one state of the model explains the
+//! result, or returns `None` if it cannot tell. Some state in the call's *window*, a range of log indexes, must explain it.
+//! `state.metadata_command` is the metadata command that has led to the state, with its outcome.
 #![expect(deprecated, reason = "released programs use `Recovery::Balanced`")]
 
 use std::collections::BTreeSet;
@@ -43,8 +44,8 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
         command if actor.one_in(2) => {
             let first_new_partition = first_new_partition(manager, &command);
             propose(caller, command).await?;
-            if let Some((name, partition_number)) = first_new_partition {
-                check_partition_lookup(actor, manager, name, partition_number).await?;
+            if let Some(NewPartition { topic_name, number }) = first_new_partition {
+                check_partition_lookup(actor, manager, topic_name, number).await?;
             }
         }
         Command::CreateTopic { spec, assignments } => {
@@ -88,13 +89,18 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
     Some(())
 }
 
-/// Returns the name of the topic and the number of the first partition that a command adds.
+struct NewPartition {
+    topic_name: String,
+    number: u32,
+}
+
+/// Returns the first partition that a command adds.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others add no partitions")]
-fn first_new_partition(manager: &PartitionManager, command: &Command) -> Option<(String, u32)> {
+fn first_new_partition(manager: &PartitionManager, command: &Command) -> Option<NewPartition> {
     match command {
-        Command::CreateTopic { spec, .. } => Some((spec.name.clone(), 0)),
+        Command::CreateTopic { spec, .. } => Some(NewPartition { topic_name: spec.name.clone(), number: 0 }),
         Command::AddPartitions { topic, from: first_number, .. } => {
-            Some((topic_name(manager, *topic)?, *first_number))
+            Some(NewPartition { topic_name: topic_name(manager, *topic)?, number: *first_number })
         }
         _ => None,
     }
@@ -105,8 +111,9 @@ async fn propose(caller: &Caller, command: Command) -> CallResult {
     let Caller { actor, client, .. } = caller;
     let commit_index_before = actor.progress().commit_index;
     let receipt = actor.call(client.propose_metadata(command.clone())).await.ok()?;
+    let receipt_index = receipt.at.index;
     if let Err(refusal) = receipt.answer.clone() {
-        actor.claim(When::Since(receipt.at.index), refusal, move |refusal, state| {
+        actor.claim(When::Since(receipt_index), refusal, move |refusal, state| {
             let is_refused_in_log = state
                 .metadata_command
                 .as_ref()
@@ -115,8 +122,9 @@ async fn propose(caller: &Caller, command: Command) -> CallResult {
         });
         return None;
     }
-    actor.require(commit_index_before < receipt.at.index, &receipt);
-    actor.claim(When::At(receipt.at.index), receipt.answer, move |answer, state| {
+    let is_new_entry = commit_index_before < receipt_index;
+    actor.require(is_new_entry, &receipt);
+    actor.claim(When::At(receipt_index), receipt.answer, move |answer, state| {
         Some(
             state
                 .metadata_command
@@ -161,6 +169,7 @@ async fn create_topic(
     if spec.retention.seconds.is_none() && actor.one_in(2) {
         spec.retention.seconds = Some(unique_retention_seconds);
     }
+    // The default replication factor is also the highest one that the workload uses.
     let has_default_replicas = usize::from(spec.replicas) == REPLICAS_MAX;
     let new_topic = NewTopic {
         replicas: if has_default_replicas { None } else { Some(spec.replicas) },
@@ -335,7 +344,7 @@ async fn unless_client_error(
     }
 }
 
-/// If a write has failed for certain, claims that the topic never gets the retention that identifies the write.
+/// If a write has failed for certain, checks that the topic never gets the retention that identifies the write.
 fn handle_failed_write(caller: &mut Caller, error: ClientError, name: String, unique_retention_seconds: u32) {
     caller.forget_session_if_expired(&error);
     if may_have_written(&error) {
@@ -351,9 +360,9 @@ fn handle_failed_write(caller: &mut Caller, error: ClientError, name: String, un
 fn is_justified_placement_error(error: &PartitionError, replicas: u16, state: &State) -> bool {
     let mut active_nodes = state.metadata.nodes().filter(|(_, record)| record.state == NodeState::Active);
     if let PartitionError::Refused(Refusal::NodeIsNotActive(node) | Refusal::NodeUnknown(node)) = error {
-        let does_draining_block = state.metadata.feature_level() >= DRAIN_BLOCKS_REPLICAS_LEVEL;
+        let are_draining_nodes_refused = state.metadata.feature_level() >= DRAIN_BLOCKS_REPLICAS_LEVEL;
         return match active_nodes.find(|(active_node, _)| active_node == node) {
-            Some((_, record)) => record.is_draining && does_draining_block,
+            Some((_, record)) => record.is_draining && are_draining_nodes_refused,
             // The node is indeed unknown or not active.
             None => true,
         };
