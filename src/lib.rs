@@ -85,7 +85,7 @@ compile_error!(
     "rivven-cluster needs a crypto provider: enable `quic-core`, `config` or their forms with `-aws-lc-rs`"
 );
 
-// Both libraries have the same interface.
+// aws-lc-rs and ring have the same API, so either one serves as `crypto`.
 #[cfg(feature = "quic-aws-lc-rs")]
 extern crate aws_lc_rs as crypto;
 #[cfg(all(feature = "quic-core", not(feature = "quic-aws-lc-rs")))]
@@ -150,6 +150,6 @@ pub use self::{
     typed::{Replicated, Typed},
 };
 
-// The cluster for tests is shared with other crates, and names this one as they do.
+// The unit tests share their cluster harness with other crates, so that code refers to this crate as `rivven_cluster`.
 #[cfg(test)]
 extern crate self as rivven_cluster;

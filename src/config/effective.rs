@@ -19,8 +19,8 @@ struct YamlWriter {
 
 impl YamlWriter {
     fn section(&mut self, key: &str, write: impl FnOnce(&mut YamlWriter)) {
-        let no_value = "";
-        self.line(key, &no_value);
+        // The heading of a section is a key without a value.
+        self.line(key, &"");
         self.depth += 1;
         write(self);
         self.depth -= 1;
@@ -89,8 +89,8 @@ impl Settings {
             if let Some(address) = &self.metrics_address {
                 yaml.quoted("metrics_address", &address.to_string());
             }
-            // The memory budget is written only for a node with partitions. Otherwise, the keys below spell out every
-            // limit that is derived from it.
+            // Only a node with partitions needs the memory budget. For any other node, the section `limits` has all values
+            // that are derived from the budget.
             let budget = self
                 .partitioning
                 .as_ref()
@@ -123,6 +123,7 @@ impl Settings {
                 None => yaml.line("enabled", &false),
                 Some(recorder) => {
                     yaml.line("memory_bytes", &recorder.bytes);
+                    // The JSON form of the setting is valid YAML, too.
                     let payloads_json = serde_json::to_string(&recorder.payloads).unwrap_or_default();
                     yaml.line("payloads", &payloads_json);
                 }
@@ -149,6 +150,7 @@ fn write_gossip(gossip: &GossipSettings, yaml: &mut YamlWriter) {
     yaml.line("bind_port", &gossip.bind_port);
     yaml.list("known_peers", &gossip.known_peers);
     yaml.millis("protocol_period_ms", gossip.timing.period);
+    // In the file, 0 means that the timeout is derived from the number of members.
     yaml.millis("suspect_timeout_ms", gossip.timing.suspicion_min.unwrap_or_default());
 }
 

@@ -35,7 +35,8 @@ impl<'a> Permissions<'a> {
     /// Creates permissions with no session and version 1, for example to test an authorizer.
     #[must_use]
     pub fn new(caller: &'a Principal, grants: &'a [Grant]) -> Permissions<'a> {
-        // The policy sorts the grants of a client by the feature level that they need.
+        // The policy sorts the grants of a client by the feature level that they need. Those for prefixes need the lowest one,
+        // `ACCESS_CONTROL`, and so come first.
         let prefix_grant_count =
             grants.iter().take_while(|grant| grant.required_level() == ACCESS_CONTROL).count();
         let (prefix_grants, higher_level_grants) = grants.split_at(prefix_grant_count);
@@ -57,6 +58,7 @@ impl<'a> Permissions<'a> {
 
     /// Iterates over the names for which the client has an [exact grant](Grant::exact) with at least this access.
     pub fn names(&self, access: Access, resource: Resource) -> impl Iterator<Item = &'a str> + use<'a> {
+        // The `prefix` of an exact grant is the whole name.
         self.matching_grants(access, resource)
             .filter(|grant| grant.is_exact)
             .map(|grant| grant.prefix.as_str())

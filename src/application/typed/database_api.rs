@@ -93,7 +93,8 @@ pub trait DatabaseApi: Sized {
             encoding::split_command(command).is_some_and(|parts| parts.needed_version > context.version);
         let decoded_command = Self::decode_command(command);
         let result = if needs_later_version {
-            CommandResult::TooEarly(context.version)
+            let active_version = context.version;
+            CommandResult::TooEarly(active_version)
         } else if let Some(command) = decoded_command {
             CommandResult::Answer(apply(command)?)
         } else {
@@ -120,6 +121,7 @@ pub trait DatabaseApi: Sized {
         let result = match mode {
             // Clients before release 0.1.3 send no mode, and neither does `encode_query`.
             None => QueryResult::Plain(reply),
+            // The watch has nothing to report yet.
             Some(QueryMode::Watch) if Self::keeps_waiting(&query, &reply) => QueryResult::Waits,
             Some(QueryMode::Now | QueryMode::Watch) => QueryResult::Reply(reply),
         };

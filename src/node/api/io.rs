@@ -2,6 +2,8 @@
 //!
 //! [`Output`] is exhaustive on purpose: a driver that ignores an output is incorrect. Events are informational, and a
 //! driver may ignore them.
+//!
+//! The [`payload`] serializers mark the fields with user data, which a flight recording can redact.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -14,7 +16,7 @@ use super::problem::Problem;
 use super::request::{Caller, Reply, Request};
 use super::status::{Halt, LinkState};
 use super::unfitness::Unfitness;
-use crate::application::state_machine::DatabaseReader;
+use crate::application::state_machine::{DatabaseReader, StateGap};
 use crate::base::id::{BootId, LogIndex, NodeId, Offset, PartitionId, PeerName, ReadId, RequestId, WriteId};
 use crate::base::payload;
 use crate::base::time::WallSeconds;
@@ -23,7 +25,7 @@ use crate::cluster_state::directory::AddressConflict;
 use crate::partition::log::{self, Read};
 use crate::partition::metadata::Delta;
 use crate::partition::replica::io::Batch;
-use crate::raft::{self, Entry, HardState, Refusal, Snapshot};
+use crate::raft::{self, Entry, HardState, Snapshot};
 use crate::{formation, swim};
 
 /// An input that the driver passes to [`Machine::handle`](crate::machine::Machine::handle) of a node.
@@ -218,7 +220,7 @@ pub enum Event {
         /// Sender of the message.
         from: NodeId,
         /// Reason why the message was rejected.
-        refusal: Refusal,
+        refusal: raft::Refusal,
     },
     /// The state machine cannot restore the leader's snapshot. The node keeps its state, and retries with backoff.
     SnapshotUnreadable {
@@ -307,7 +309,7 @@ pub enum Event {
     },
     /// The node's [database](crate::state_machine::Stored) is incomplete or does not match its log, so the node begins to fetch
     /// the state from the leader.
-    FetchingState(crate::application::state_machine::StateGap),
+    FetchingState(StateGap),
     /// The node has finished fetching the state into its database.
     StateFetched {
         /// Bytes that the node has received.

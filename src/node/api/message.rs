@@ -1,4 +1,6 @@
 //! Messages between nodes.
+//!
+//! The [`payload`] serializers mark the fields with user data, which a flight recording can redact.
 
 use core::net::SocketAddr;
 

@@ -74,10 +74,10 @@ impl ResultCapture {
         self.push(|| Said::State(Bytes::new()));
     }
 
-    /// Records which waiting queries a change has released. A replay cannot compute that if their keys are redacted.
+    /// Records which waiting queries a change has released (woken). A replay cannot compute that if their keys are redacted.
     pub(in crate::node) fn record_released_queries(&self, query_numbers: &[u64]) {
-        // An envelope reserves the values from 250 on for its first byte. A bare list would begin with its length, which can
-        // reach them, so it is wrapped in `Some`.
+        // A first byte of 250 or more has a special meaning in an envelope. A bare list would begin with its length, which can
+        // be that large, so the list is wrapped in `Some`.
         self.push(|| Said::Answer(envelope::encode(&Some(query_numbers))));
     }
 
@@ -172,7 +172,7 @@ impl Playback {
         !self.answer().is_empty()
     }
 
-    /// Returns the hashes of a divergence check. [`restored`](Self::restored) then returns whether the state could be decoded.
+    /// Returns the hashes of a divergence check. The next value is a restore result, which says whether the state was decodable.
     pub(crate) fn hashes(&self) -> Hashes {
         envelope::decode(&self.answer()).unwrap_or_default()
     }

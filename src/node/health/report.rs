@@ -14,6 +14,7 @@ impl Core<'_> {
     pub(in crate::node) fn health(&self) -> Health {
         Health {
             ready: self.readiness(),
+            // The highest index at which the state machine could not decode its own snapshot.
             unreadable_state: self.state.snapshots.unreadable,
             apply_lag: self.state.executor.lag(&self.cx),
             state_bytes: self.state.audits.state_bytes(),
@@ -24,11 +25,13 @@ impl Core<'_> {
             write_time: self.state.diagnosis.last_write_time(&self.cx),
             pending_joins: pending_joins(&self.cx),
             integrity: self.state.repair.integrity(),
+            // Why this node is not eligible to lead.
             unfitness: self.unfitness(),
             priority: self.state.leadership.priority,
+            // The identity of the cluster, across forced recoveries.
             lineage: self.cx.cluster_state.lineage(),
             database: self.cx.has_database.then_some(self.cx.database.resources.usage),
-            // The driver measures these, and fills them in.
+            // The driver measures the vitals of the process, and fills them in.
             vitals: None,
         }
     }
@@ -99,7 +102,8 @@ impl Core<'_> {
     pub(in crate::node) fn has_left(&self) -> bool {
         let cx = &self.cx;
         let state = &self.state;
-        if state.leaving.since.is_none() {
+        let is_shutting_down = state.leaving.since.is_some();
+        if !is_shutting_down {
             return false;
         }
         let has_answered_all_commands =

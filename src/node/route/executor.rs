@@ -1,5 +1,7 @@
 //! Schedules the tasks of the [executor](crate::node::executor), which calls the state machine outside of the node's steps, and
 //! handles their results.
+//!
+//! A *task* is one turn of the executor. The driver runs it as a *job* ([`Work`]), usually on another thread.
 
 use core::time::Duration;
 
@@ -26,7 +28,9 @@ const TASK_BYTES_MAX: usize = 256 * 1024;
 impl Core<'_> {
     /// Returns the job that drops the state machine, if it runs on another thread. The node is unusable afterwards.
     pub(in crate::node) fn release_state_machine(&mut self) -> Option<Work> {
-        self.host.dispose(core::mem::take(&mut self.cx.jobs))
+        // The queued jobs may hold copies of the state, so they are dropped on that thread, too.
+        let queued_jobs = core::mem::take(&mut self.cx.jobs);
+        self.host.dispose(queued_jobs)
     }
 
     /// Leaves all calls of the state machine to the executor from now on.
@@ -103,6 +107,7 @@ impl Core<'_> {
     /// Chooses the most urgent task. This halts the node if a received snapshot needs a later version.
     fn choose_task(&mut self, has_unapplied_entries: bool) -> Option<TaskKind> {
         let call_count_max = self.read_only_call_capacity();
+        // This task must see the state of the last applied entry, so it comes first.
         if let Some(kind) = self.state.executor.next.take() {
             return Some(kind);
         }
@@ -184,6 +189,7 @@ impl Core<'_> {
                 entries: truncate_at_timer_boundary(
                     self.next_entries(Knob::AppliedPerStep.or(TASK_ENTRIES_MAX)),
                 ),
+                // If a query waits, the task reports the keys that have changed after this index.
                 watched_after: self.state.waiting_queries.has_waiting().then_some(self.cx.applied),
             },
             TaskKind::ReadOnly(calls) => ExecutorTask::ReadOnly {
@@ -230,6 +236,7 @@ impl Core<'_> {
                 }
                 self.state.executor.requeue_unanswered(calls);
             }
+            // For a divergence check, `HashState` hashes a small state, and `Audit` freezes a large one for a job to hash.
             TaskKind::HashState => self.hash_state_at_mark(),
             TaskKind::Audit => {
                 let frozen_copy = self.host.freeze();

@@ -87,6 +87,7 @@ impl Client {
             revision = self.transact(&Transaction::new()).await?.at;
         }
         let start_index = after.unwrap_or(revision);
+        // The namespace is the prefix that this client adds to all keys.
         let prefixed_range = self.namespace.range(range);
         let position = WatchPosition::new(prefixed_range, start_index);
         if start_index > revision {
@@ -98,7 +99,9 @@ impl Client {
         Ok(Watch { client: self.clone(), position })
     }
 
-    /// Queries the store, passes the answer to `on_answer`, and returns its value. A [`Query::Watch`] is sent as a long poll.
+    /// Queries the key-value store, passes the answer to `on_answer`, and returns its value.
+    ///
+    /// A [`Query::Watch`] is sent as a long poll.
     pub(super) async fn query_or_watch_store<T>(
         &self,
         query: &Query,
@@ -120,6 +123,7 @@ impl Client {
     pub(super) async fn poll_changes(&self, position: &mut WatchPosition) -> Result<Changes, ClientError> {
         let query = position.query();
         let on_answer = |response: &Answered| {
+            // Decodes the changes, and moves the position past them.
             let batch = position.answered(response.applied, &response.answer)?;
             let has_changes = !batch.changes.is_empty();
             Ok(HandledAnswer { value: batch, has_changes })

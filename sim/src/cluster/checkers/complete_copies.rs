@@ -21,7 +21,8 @@ use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
-/// Number of metadata commands for which the active nodes are kept. No command is appended behind more unapplied commands.
+/// Number of metadata commands for which the active nodes are kept. At most that many are applied between the validation of a
+/// command and its own application.
 const HISTORY_COMMANDS_MAX: usize = 200;
 
 /// Applies the committed log and checks the reassignments in it.
@@ -94,7 +95,8 @@ impl CompleteCopies {
         self.update_histories(topic_ids.into_iter().map(Delta::Topic));
     }
 
-    /// Records a forced recovery: the cluster continues with one node, whose log begins with a new snapshot.
+    /// Records a forced recovery: the cluster continues with one node, whose log begins with a new snapshot. The checker waits
+    /// for that snapshot, as after a missed entry.
     pub fn on_recovery(&mut self) {
         *self = CompleteCopies { has_missed_entry: true, ..CompleteCopies::default() };
     }
@@ -177,7 +179,7 @@ impl CompleteCopies {
         Ok(())
     }
 
-    /// Records the changes of the last metadata command.
+    /// Counts the last metadata command, and records its changes and the nodes that are active after it.
     fn update_histories(&mut self, deltas: impl IntoIterator<Item = Delta>) {
         self.command_count += 1;
         for delta in deltas {
@@ -232,10 +234,11 @@ impl CompleteCopies {
 
     /// Checks a command that was applied, before its changes are recorded.
     fn check_reassignment(&self, at: Position, command: &Command) -> Verdict {
-        let Some((id, epoch)) = reassigned_partition(command) else { return Ok(()) };
+        let Some((id, expected_epoch)) = reassigned_partition(command) else { return Ok(()) };
         let Some(new_record) = self.state.metadata().partition(id) else { return Ok(()) };
         let Some(history) = self.partitions.get(&id) else { return Ok(()) };
-        if history.record.epoch != epoch {
+        // The history says nothing about a command that refers to another version of the record.
+        if history.record.epoch != expected_epoch {
             return Ok(());
         }
         // One set of active nodes for the command that has changed the record, and one for each later command.

@@ -108,6 +108,7 @@ pub struct Coordination {
     base_index: LogIndex,
 }
 
+/// A log entry that is neither a membership change nor a no-op.
 struct CommandEntry {
     index: LogIndex,
     content: Bytes,
@@ -130,6 +131,7 @@ impl Observation {
             Observation::Watched(watched) => watched.after,
             Observation::Compacted { after, .. } => *after,
             Observation::Executed { session, .. } | Observation::LeaseReliance { session, .. } => *session,
+            // A fencing token is a log index.
             Observation::Held(tenure) => tenure.token,
         }
     }
@@ -153,7 +155,7 @@ impl Coordination {
         let restored =
             survivor_state.snapshot.as_ref().and_then(|snapshot| ClusterState::restore(&snapshot.state).ok());
         let has_read_up_to_snapshot =
-            lost_checker.is_complete() && lost_checker.last_read_index >= snapshot_index;
+            !lost_checker.is_incomplete && lost_checker.last_read_index >= snapshot_index;
         if !has_read_up_to_snapshot || restored.is_none() {
             self.is_incomplete = true;
         }
@@ -168,7 +170,8 @@ impl Coordination {
                 cluster_state.apply(entry.at, payload, |_command| Bytes::new());
             }
         }
-        for session in self.leases.on_recovery() {
+        let ended_sessions = self.leases.on_recovery();
+        for session in ended_sessions {
             self.transactions.on_session_end(base_index, session);
         }
         self.transactions.forget_answers();
@@ -209,7 +212,8 @@ impl Coordination {
             content: payload.clone(),
             feature_level: self.feature_level,
         });
-        for session in self.leases.advance_time(index, payload, self.feature_level, self.now_ns) {
+        let expired_sessions = self.leases.advance_time(index, payload, self.feature_level, self.now_ns);
+        for session in expired_sessions {
             self.transactions.on_session_end(index, session);
         }
         if self.leases.evicts_session(payload, self.feature_level) {
@@ -288,7 +292,7 @@ impl Coordination {
         match observation {
             Observation::Transacted(transacted) => self.transactions.record_client_answer(transacted),
             Observation::Watched(watched) => self.watches.record_response(watched),
-            // `AfterLoss` checks these.
+            // The checker `AfterLoss` verifies these observations.
             Observation::Executed { .. } => {}
             Observation::Held(tenure) => self.locks.record_tenure(tenure),
             Observation::Compacted { range, after, until: last_index } => {
@@ -358,7 +362,8 @@ impl Coordination {
             return verdicts;
         }
         let changes = self.transactions.changes();
-        // In liveness mode, a quorum must serve while the faults of a minority last. Other runs count from the end of all faults.
+        // The faults of a minority may last until `quorum_until`, and all others end at `faults_until`. Only in liveness mode
+        // must a quorum serve in between.
         let is_liveness_mode = shape.trial.is_some();
         let healed_at_ms = if is_liveness_mode { shape.faults_until } else { shape.quorum_until };
         let healthy_since_ns = (healed_at_ms + shape.recovery_bound_ms()) * MILLISECOND;

@@ -28,14 +28,16 @@ const OVERTAKING_COMMANDS_MAX: u64 = 5;
 /// An overtaking command counts only if it is this much later than the last counted one, and that one is applied.
 const OVERTAKING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Remembers the last step of each node.
+/// Checks the rules of this module after each step of a node.
 #[derive(Default)]
 pub struct StateMachines {
     /// Apply lag from which a leader appends no command: the longest election timeout. `None` if that is not known.
     apply_lag_max: Option<Duration>,
+    /// The running process of each node, by node ID.
     processes: SortedMap<u64, Process>,
 }
 
+/// What the checker has observed of one process.
 #[derive(Clone, Copy, Default)]
 struct Process {
     /// Last index of the log after the previous step. It is `None` if the leader had queued commands then, because it may still
@@ -101,11 +103,11 @@ impl StateMachines {
             ..
         } = output
         {
-            let is_new = |entry: &&Entry| {
+            let is_appended_in_step = |entry: &Entry| {
                 process.previous_last_index.is_some_and(|last_index| entry.at.index > last_index)
             };
-            process.sent_command_index =
-                entries.iter().filter(is_new).find(|entry| is_command(entry)).map(|entry| entry.at.index);
+            let new_command = entries.iter().find(|entry| is_appended_in_step(entry) && is_command(entry));
+            process.sent_command_index = new_command.map(|entry| entry.at.index);
         } else if let Output::Write(batch) = output {
             for entry in &batch.entries {
                 process.record_written(entry);
@@ -193,7 +195,8 @@ impl Process {
         let Some(written_command) = written_command else { return Ok(()) };
         let Some(indexes) = running_node.indexes() else { return Ok(()) };
         let time = written_command.time;
-        if time <= deadline {
+        let is_timer_overdue = time > deadline;
+        if !is_timer_overdue {
             return Ok(());
         }
         let overdue = self.overdue_timer.get_or_insert(OverdueTimer {

@@ -34,7 +34,7 @@ const RESTORES_PER_BACKUP: usize = 5;
 /// The wall clock during each restore. Its value does not matter.
 const RESTORE_TIME: WallSeconds = WallSeconds(200_000_000);
 
-/// The node that has written the backup.
+/// The node that has written the backup, which is the node of [`owner`].
 const AUTHOR_ID: u64 = 1;
 const OTHER_MEMBER_ID: u64 = 2;
 const NON_MEMBER_ID: u64 = 3;
@@ -96,6 +96,7 @@ pub(super) fn back_up_and_restore<S: Storage>(
     let source_batches = read_all(&mut open()?)?;
     // A gap stands for records that the store has lost.
     let has_gaps = source_batches.iter().any(|(_, batch)| is_gap(batch));
+    // `KeyValue` keeps its state in memory, so there are no bytes of a database to verify.
     let database_bytes = verify_database(&open()?.recover()?, &mut KeyValue::default());
     assert!(matches!(database_bytes, Ok(0)), "a state in memory has a database: {database_bytes:?}");
     let directory = SimFolder::default();
@@ -133,6 +134,7 @@ fn check_random_restore(run: &mut Run, intact_backup: &[u8], source_batches: &Ba
     let corruption = *pick(&mut run.rng, &Corruption::ALL);
     let is_cluster_backup = run.rng.chance(1, 4);
     let file = corrupted_copy(&mut run.rng, intact_backup, corruption, is_cluster_backup);
+    // Most restores are on the author.
     let target_id =
         *pick(&mut run.rng, &[AUTHOR_ID, AUTHOR_ID, AUTHOR_ID, AUTHOR_ID, OTHER_MEMBER_ID, NON_MEMBER_ID]);
     let target_cluster =
@@ -228,7 +230,8 @@ fn check_verification(file: &[u8], corruption: Corruption) {
 fn populate_directory(rng: &mut Stream, directory: &SimFolder) -> Result<bool, BackupError> {
     let mut counts_as_empty = true;
     if rng.chance(1, 2) {
-        let mut store = open_store_as(directory.attach(), &owner())?;
+        let earlier_process_folder = directory.attach();
+        let mut store = open_store_as(earlier_process_folder, &owner())?;
         assert!(back_up(&mut store, &owner(), &mut Vec::new()).is_err(), "an empty store is backed up");
         // A store counts as empty until a node has booted on it, even with the record that permits a bootstrap.
         if rng.chance(1, 2) {
@@ -246,6 +249,7 @@ fn populate_directory(rng: &mut Stream, directory: &SimFolder) -> Result<bool, B
             counts_as_empty = false;
         }
     }
+    // Completes the pending changes, so that any later ones are those of the restore.
     directory.settle();
     Ok(counts_as_empty)
 }
@@ -259,15 +263,16 @@ fn corrupted_copy(
 ) -> Vec<u8> {
     let (header, mut rest) = intact_backup.split_at(HEADER_BYTES);
     let mut chunks = Vec::new();
-    while let Some(body) = rest.get(CHUNK_HEADER_BYTES..) {
-        let (mut chunk, body_length) = codec::decode_prefix(body).expect("the backup is intact");
+    while let Some(after_chunk_header) = rest.get(CHUNK_HEADER_BYTES..) {
+        let (mut chunk, body_length) =
+            codec::decode_prefix(after_chunk_header).expect("the backup is intact");
         if corruption == Corruption::ChangesForged
             && let Chunk::Part(changes) = &mut chunk
         {
             forge(rng, changes);
         }
         chunks.push(chunk);
-        rest = &body[body_length..];
+        rest = &after_chunk_header[body_length..];
     }
     if is_cluster_backup {
         let Chunk::Head(head) = &chunks[0] else { panic!("the backup of a node begins with its head") };
@@ -306,6 +311,7 @@ fn forge(rng: &mut Stream, changes: &mut Vec<Change>) {
     let swap_index = below(rng, changes.len());
     // Half of the forgeries hit one of the first two changes.
     let index = if rng.chance(1, 2) { swap_index.min(1) } else { below(rng, changes.len()) };
+    // Roll 0 empties the batch of an append, and roll 1 swaps. In any other case, the change is removed.
     let roll = rng.below(3);
     if roll == 0
         && let What::Append(batch) = &mut changes[index].what

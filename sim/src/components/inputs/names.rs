@@ -24,6 +24,7 @@ const LOOPBACK_OCTET: u8 = 127;
 /// The characters that a mutation may insert.
 const INSERTED_CHARACTERS: &str = "--.:[]+0aZ_ \né";
 
+/// Parses a random text as each kind of name, and compares the results with the simple grammars in this file.
 pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let text = random_name(rng);
     let cluster_name = check_parse::<ClusterName>(&text, is_dns_label(&text));
@@ -45,9 +46,11 @@ fn random_name(rng: &mut Stream) -> String {
     let boundary_lengths =
         [0, 1, DNS_LABEL_BYTES_MAX, DNS_LABEL_BYTES_MAX + 1, HOST_BYTES_MAX, HOST_BYTES_MAX + 1];
     let stem = match rng.below(4) {
+        // A label or a host name with a length at a limit.
         0 => "a".repeat(*pick(rng, &boundary_lengths)),
         // The ID of a certificate, half in lowercase and half in uppercase.
         1 => format!("{:016x}{:016X}", rng.draw(), rng.draw()),
+        // A typical principal or host.
         _ => (*pick(rng, &["node-1", "client", "localhost", "127.0.0.1", "10.0.0.1", "[::1]", "::1"]))
             .to_owned(),
     };
@@ -64,7 +67,7 @@ fn mutate(rng: &mut Stream, characters: &mut Vec<char>) {
     let position = below(rng, characters.len() + 1);
     let removed_count = below(rng, 2);
     let removed_end = (position + removed_count).min(characters.len());
-    // Two of the 16 draws are beyond the last character, and insert nothing.
+    // There are 14 characters, so two of the 16 choices insert nothing.
     let inserted: Option<char> = INSERTED_CHARACTERS.chars().nth(below(rng, 16));
     characters.splice(position..removed_end, inserted);
 }

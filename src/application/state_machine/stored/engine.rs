@@ -4,6 +4,9 @@
 //! database's rows. The *position* is the revision that the node's log has reached, which is lower during a replay.
 //! [`position`](super::position) defines when a database is *usable* and *trusted*.
 //!
+//! The journal consists of numbered *records*. Apart from the header and the anchor, each has the calls of one commit, and its
+//! number is the call count after them.
+//!
 //! [`Engine`] is the node's wrapper of a database. The user's redb or SQLite is called the *storage engine*.
 
 use core::time::Duration;
@@ -208,7 +211,7 @@ impl Engine {
             return Err(failure.clone());
         }
         catch_failure(|| work(self)).map_err(|mut failure| {
-            // The ballast is needed only on a full disk.
+            // The ballast is a file that reserves disk space. It is deleted only if the disk is full.
             let is_disk_full = self.space.release_ballast_if_needed();
             if is_disk_full {
                 failure = CallError::new(format!(
@@ -266,6 +269,7 @@ impl Engine {
         let revision = self.position.revision();
         let gap = match header.phase {
             Phase::Copying { .. } => StateGap::Incomplete,
+            // Without a readable header, the rows may belong to any history.
             Phase::Corrupt => StateGap::Foreign,
             Phase::Complete if !header.head.has_calls() && revision.has_calls() => StateGap::Empty,
             Phase::Complete if header.head.call_count < revision.call_count => StateGap::Behind,
@@ -470,6 +474,7 @@ impl Engine {
         let mut deletions = Vec::new();
         self.transfer_source.receiver_blocking_trim = None;
         while self.header.journal_bytes > stop_at_bytes && deletions.len() < TRIMMED_RECORDS_MAX {
+            // This finds the first record whose number is at least the given one.
             let oldest_record = self.committed_view()?.journal(self.header.base_call_count + 1)?;
             let Some((record_number, encoded_record)) = oldest_record else { break };
             // The last record stays, because it has the version of the rows.
@@ -573,6 +578,7 @@ impl Engine {
     ) -> DatabaseResult<()> {
         // Unlike a file, rows can be replaced while a view is still open.
         self.close_views()?;
+        // The methods that end in `_as` use the schema of the given version.
         self.database()?.clear_as(version)?;
         let phase = Phase::Copying { after_key: None, source };
         self.header =
@@ -602,7 +608,9 @@ impl Engine {
 fn has_rows(view: &OpenView) -> DatabaseResult<bool> {
     const VISITED_ROWS_MAX: usize = 2;
     let mut row_count = 0;
-    view.rows_as(FIRST_VERSION, None, &mut |_, _| {
+    let after_key = None;
+    // The scan continues while the callback returns `true`.
+    view.rows_as(FIRST_VERSION, after_key, &mut |_, _| {
         row_count += 1;
         row_count < VISITED_ROWS_MAX
     })?;

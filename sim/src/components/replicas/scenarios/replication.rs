@@ -1,7 +1,7 @@
 //! Scenarios about replication: lagging followers, lost proposals, elections and truncation.
 //!
 //! Numbers that are passed to the fixture are node IDs. At the start, node 1 leads, and the nodes 2 and 3 follow. A write returns
-//! the unique value of its record. Methods that end in `_without` keep the listed nodes idle.
+//! the unique value of its record. An idle node neither applies metadata, nor syncs, nor fetches.
 
 use core::time::Duration;
 
@@ -58,6 +58,7 @@ pub(super) fn lost_isr_shrink(fixture: &mut Fixture) {
     let value = fixture.write_to(1);
     fixture.run_rounds_without(&[3]);
     fixture.advance_clock(LAG_MAX * 2);
+    // The proposals are taken off the network, and never delivered.
     let lost_proposals = fixture.intercept(Fixture::is_isr_proposal);
     assert!(!lost_proposals.is_empty(), "it asks");
     fixture.run_rounds_without(&[3]);
@@ -83,7 +84,7 @@ pub(super) fn duplicated_isr_expansion(fixture: &mut Fixture) {
         assert!(!invalidating_proposal.is_empty(), "what was refused is made void");
         fixture.unfence(3);
         let value = fixture.write_to(1);
-        // The nodes 1 and 2 store the record, while node 3 does not fetch it.
+        // Node 2 fetches the record, both nodes sync it, and node 2 reports that. Node 3 does not fetch.
         for node in [2, 1, 2] {
             fixture.sync(node);
             fixture.send_fetch_from(node);
@@ -251,6 +252,7 @@ pub(super) fn leader_only_write(fixture: &mut Fixture) {
 /// While nothing can be committed, every replica has all committed records. A replica that does not keep up must not
 /// be added to the ISR because of that, only to be removed again, over and over (KAFKA-19996).
 pub(super) fn stalled_high_watermark(fixture: &mut Fixture) {
+    const UNANSWERED_FETCHES: usize = 20;
     fixture.fence(2);
     fixture.fence(3);
     fixture.apply_metadata(1);
@@ -261,7 +263,7 @@ pub(super) fn stalled_high_watermark(fixture: &mut Fixture) {
     fixture.apply_metadata(2);
     fixture.advance_clock(LAG_MAX * 2);
     // Node 2 keeps fetching, but gets no response and thus never catches up.
-    for _ in 0..20 {
+    for _ in 0..UNANSWERED_FETCHES {
         fixture.advance_clock(LAG_MAX / 2);
         fixture.send_fetch_from(2);
         let held_packets = fixture.deliver_all_except(|packet| {
@@ -297,7 +299,7 @@ pub(super) fn leader_trims_past_follower(fixture: &mut Fixture) {
 pub(super) fn clock_jumps(fixture: &mut Fixture) {
     fixture.write_to(1);
     fixture.run_rounds();
-    fixture.advance_clock(Duration::from_secs(3600));
+    fixture.advance_clock(Duration::from_hours(1));
     fixture.run_rounds();
     assert_eq!(fixture.isr(), [1, 2, 3]);
     assert_eq!(fixture.isr_shrink_count(1), 0);

@@ -72,7 +72,9 @@ pub async fn consume(options: &ConsumeOptions) -> Result<(), Failure> {
     result
 }
 
-/// Runs one reader task for each partition, and prints the batches that the readers send.
+/// Runs one reader task for each partition, and prints the batches that the readers send, up to `--count` records.
+///
+/// The readers have a common share of the client's memory budget, which depends on the number of partitions.
 async fn consume_without_group(
     options: &ConsumeOptions,
     manager: Arc<PartitionManager>,
@@ -185,7 +187,10 @@ fn selected_partitions(
     manager: &Arc<PartitionManager>,
 ) -> Result<Range<u32>, Failure> {
     let topic = &options.topic;
-    let Some(number) = options.partition else { return Ok(0..manager.partitions(topic)?) };
+    let Some(number) = options.partition else {
+        let partition_count = manager.partitions(topic)?;
+        return Ok(0..partition_count);
+    };
     // Fails if the partition does not exist.
     manager.partition_for(topic, RouteBy::Partition(number))?;
     Ok(number..number + 1)
@@ -304,6 +309,7 @@ impl PartitionReader {
         let mut fetch_wait = Duration::ZERO;
         let mut empty_response_count = 0;
         while self.is_following || empty_response_count < EMPTY_RESPONSES_MAX {
+            // Fetches the next records, and reserves their memory in the share.
             let (records, reservation) = match self.consumer.next_in(&memory_share, fetch_wait).await {
                 Ok(fetched) => fetched,
                 Err(failure) => {
@@ -338,6 +344,7 @@ impl PartitionReader {
                 return Ok(());
             }
         }
+        // `EMPTY_RESPONSES_MAX` responses in a row were empty.
         let partition_number = self.partition_number;
         Err(Failure(format!(
             "the leader of partition {partition_number} does not know yet which records are committed: try again later"
