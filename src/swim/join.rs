@@ -58,7 +58,7 @@ impl Swim {
     }
 
     pub(super) fn join_if_due(&mut self) {
-        if self.joining.retry_at.is_some_and(|at| at <= self.now) {
+        if self.joining.retry_at.is_some_and(|retry_at| retry_at <= self.now) {
             self.joining.retry_at = None;
             self.begin_join_attempt();
         }
@@ -75,8 +75,8 @@ impl Swim {
         seed.set_addresses(addresses, self.config.address, &self.table, &mut self.rngs.heal);
         match self.lifecycle {
             Lifecycle::Joining => {
-                let lost_addresses = seed.sample_lost_addresses(&self.table, &mut self.rngs.heal);
-                for address in lost_addresses {
+                let candidate_addresses = seed.sample_lost_addresses(&self.table, &mut self.rngs.heal);
+                for address in candidate_addresses {
                     self.send_join_request(Target { id: None, address });
                 }
             }
@@ -138,14 +138,14 @@ impl Swim {
     }
 
     /// Answers a join request, and adds the new member to the table.
-    pub(super) fn answer_join(&mut self, from: NodeId, card: &Card) -> Answer {
-        let entry = self.table.find(from).map(|index| self.table.entry(index));
+    pub(super) fn answer_join(&mut self, joiner: NodeId, card: &Card) -> Answer {
+        let entry = self.table.find(joiner).map(|index| self.table.entry(index));
         // An entry with another boot number belongs to an earlier process, whose epoch the new one must exceed.
         let previous_epoch_and_boot = match entry {
             Some(entry) if entry.boot != card.record.boot => Some((entry.epoch, entry.boot)),
             Some(_) | None => None,
         };
-        if card.record.id == from {
+        if card.record.id == joiner {
             let is_first_hand = true;
             let should_gossip = true;
             self.apply_card(card, is_first_hand, should_gossip);
@@ -157,7 +157,7 @@ impl Swim {
         // A draw can yield a duplicate or the joining member itself, so there are two draws for each record.
         for _ in 0..(WELCOME_PEERS_MAX * 2) {
             let Some(index) = self.table.random_live(&mut self.rngs.heal) else { break };
-            if self.table.entry(index).id() != from
+            if self.table.entry(index).id() != joiner
                 && !sampled_peers.contains(&index)
                 && sampled_peers.len() < WELCOME_PEERS_MAX
             {
@@ -172,18 +172,18 @@ impl Swim {
     pub(super) fn handle_welcome(
         &mut self,
         responder: Target,
-        from: NodeId,
+        responder_id: NodeId,
         cards: Vec<Card>,
         previous_epoch_and_boot: Option<(Epoch, u32)>,
     ) {
-        self.joining.record_responder(responder.address, from);
+        self.joining.record_responder(responder.address, responder_id);
         if let Some((epoch, boot)) = previous_epoch_and_boot {
             let claimed_address = None;
             self.handle_claim_with_own_id(epoch, boot, claimed_address);
         }
         // The responder's own record comes in addition to those of the other members.
         for card in cards.iter().take(WELCOME_PEERS_MAX + 1) {
-            let is_first_hand = card.record.id == from;
+            let is_first_hand = card.record.id == responder_id;
             let should_gossip = false;
             self.apply_card(card, is_first_hand, should_gossip);
         }

@@ -132,8 +132,8 @@ fn target_flag(cargo_target: &str, source_file: &Path) -> String {
 
 /// Quotes a word for a POSIX shell, unless all of its characters are safe.
 pub(super) fn shell_quote(word: &str) -> String {
-    let is_plain = word.chars().all(|character| character.is_alphanumeric() || "_-./:".contains(character));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
+    let is_safe = word.chars().all(|character| character.is_alphanumeric() || "_-./:".contains(character));
+    if is_safe { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
 }
 
 /// Returns the seeds that the environment selects.

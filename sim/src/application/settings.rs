@@ -60,13 +60,13 @@ impl Settings {
     /// If the test has made the configuration invalid, or has changed the identity or the peers of the node.
     pub(super) fn config(&self, seed: Seed, host: u64) -> Config {
         let addresses = Vec::from_iter((1..=self.node_count).map(advertised_address));
-        let default_config = initial_config(seed, host, &addresses);
-        let mut config = default_config.clone();
-        for configure in &self.config_changes {
-            configure(&mut config);
+        let original_config = initial_config(seed, host, &addresses);
+        let mut config = original_config.clone();
+        for apply_change in &self.config_changes {
+            apply_change(&mut config);
         }
-        let keeps_identity = config.id == default_config.id && config.address == default_config.address;
-        let keeps_discovery = config.peers == default_config.peers && config.gossip.is_none();
+        let keeps_identity = config.id == original_config.id && config.address == original_config.address;
+        let keeps_discovery = config.peers == original_config.peers && config.gossip.is_none();
         assert!(
             keeps_identity && keeps_discovery,
             "`Simulation::configure` must not change `id`, `address`, `peers` or `gossip`"
@@ -79,7 +79,7 @@ impl Settings {
 
     /// Returns the [`default_shape`] of the cluster, with bounds on the Raft timing of all nodes for the checkers.
     pub(super) fn shape(&self, seed: Seed) -> Shape {
-        let timings = Vec::from_iter((1..=self.node_count).map(|host| self.config(seed, host).timing));
+        let timings = Vec::from_iter((1..=self.node_count).map(|node| self.config(seed, node).timing));
         let election_min = timings.iter().map(|timing| timing.election_timeout.start).min();
         let election_max = timings.iter().map(|timing| timing.election_timeout.end).max();
         let heartbeat_min = timings.iter().map(|timing| timing.heartbeat_interval).min();

@@ -241,8 +241,8 @@ pub(in crate::node) fn may_still_read(cx: &Context, sender: &Sender, partition: 
 
 /// Maps the session number that a client has chosen for its exchanges to an internal one. The keyed hash includes the
 /// principal, so no client can reach the session of another.
-pub(in crate::node) fn internal_exchange_session(cx: &Context, sender: &Sender, session: u64) -> u64 {
-    let mut hasher = SipHasher13::new_with_keys(cx.access.secret, session);
+pub(in crate::node) fn internal_exchange_session(cx: &Context, sender: &Sender, chosen_session: u64) -> u64 {
+    let mut hasher = SipHasher13::new_with_keys(cx.access.secret, chosen_session);
     hasher.write(&codec::encode(&sender.principal));
     hasher.finish()
 }

@@ -179,8 +179,8 @@ impl<'a> PlacementTable<'a> {
             let rack_cap =
                 *rack_cap_by_factor.entry(*factor).or_insert_with(|| smallest_rack_cap(&self.racks, *factor));
             let initial_start = to_index(self.initial_replicas.len())?;
-            for replica in replicas {
-                let node = node_lookup.find(*replica);
+            for replica_id in replicas {
+                let node = node_lookup.find(*replica_id);
                 self.initial_replicas.push(node.unwrap_or(NO_NODE));
                 if let Some(node) = node {
                     self.remaining_load[to_usize(node)] += 1;
@@ -360,14 +360,17 @@ impl<'a> PlacementTable<'a> {
 
     /// Returns how many tentatively dropped replicas are back on their node, because there was no better place.
     pub(super) fn undone_drop_count(&self) -> usize {
-        let is_back =
-            |replica: &&TentativeDrop| self.slots_of(&self.rows[replica.row_index]).contains(&replica.node);
+        let is_back = |tentative_drop: &&TentativeDrop| {
+            self.slots_of(&self.rows[tentative_drop.row_index]).contains(&tentative_drop.node)
+        };
         self.tentative_drops.iter().filter(is_back).count()
     }
 
     /// Returns whether a row has a [`TentativeDrop`].
     pub(super) fn has_tentative_drop(&self, row_index: usize) -> bool {
-        self.tentative_drops.binary_search_by_key(&row_index, |replica| replica.row_index).is_ok()
+        self.tentative_drops
+            .binary_search_by_key(&row_index, |tentative_drop| tentative_drop.row_index)
+            .is_ok()
     }
 
     /// Restores the initial order in each row whose tentative drop was undone, so that its preferred leader does not
@@ -398,13 +401,13 @@ impl<'a> PlacementTable<'a> {
 
     /// Returns the number of replicas that must be copied to nodes that do not have them.
     pub(super) fn move_count(&self) -> u64 {
-        let copy_count = |row: &Row| {
+        let moves_in_row = |row: &Row| {
             if self.slots_of(row) == self.initial_replicas_of(row) {
                 return 0;
             }
             self.nodes_of(row).filter(|node| !self.had_replica(row, *node)).count()
         };
-        self.rows.iter().map(|row| to_u64(copy_count(row))).sum()
+        self.rows.iter().map(|row| to_u64(moves_in_row(row))).sum()
     }
 
     pub(super) fn partition(&self, row: &Row) -> PartitionId {
@@ -454,8 +457,9 @@ fn smallest_rack_cap(racks: &[Rack], factor: u16) -> u32 {
 /// Validates the nodes, sorts them by ID, and groups them into racks.
 fn index_nodes(plan_nodes: &[PlanNode]) -> Result<(Vec<NodeInfo>, Vec<Rack>), PlanError> {
     let mut sorted_nodes: Vec<&PlanNode> = plan_nodes.iter().collect();
-    sorted_nodes.sort_by_key(|node| node.id);
-    let rack_names: BTreeSet<&str> = plan_nodes.iter().filter_map(|node| node.rack.as_deref()).collect();
+    sorted_nodes.sort_by_key(|plan_node| plan_node.id);
+    let rack_names: BTreeSet<&str> =
+        plan_nodes.iter().filter_map(|plan_node| plan_node.rack.as_deref()).collect();
     let empty_rack = |name: &str| Rack { hash: hash::node(name), recipients: Vec::new(), node_count: 0 };
     let mut racks: Vec<Rack> = rack_names.iter().map(|name| empty_rack(name)).collect();
     let pseudo_rack = racks.len();
@@ -464,28 +468,28 @@ fn index_nodes(plan_nodes: &[PlanNode]) -> Result<(Vec<NodeInfo>, Vec<Rack>), Pl
     let rack_by_name: SortedMap<&str, usize> =
         rack_names.iter().enumerate().map(|(rack, name)| (*name, rack)).collect();
     let mut nodes: Vec<NodeInfo> = Vec::with_capacity(plan_nodes.len());
-    for node in sorted_nodes {
-        if nodes.last().is_some_and(|node_info| node_info.id == node.id) {
-            return Err(PlanError::NodeTwice(node.id));
+    for plan_node in sorted_nodes {
+        if nodes.last().is_some_and(|node_info| node_info.id == plan_node.id) {
+            return Err(PlanError::NodeTwice(plan_node.id));
         }
-        if node.weight == 0 {
-            return Err(PlanError::Weightless(node.id));
+        if plan_node.weight == 0 {
+            return Err(PlanError::Weightless(plan_node.id));
         }
-        let rack = node.rack.as_deref().map_or(pseudo_rack, |name| rack_by_name[name]);
-        if node.standing != PlanNodeState::Leaves {
+        let rack = plan_node.rack.as_deref().map_or(pseudo_rack, |name| rack_by_name[name]);
+        if plan_node.standing != PlanNodeState::Leaves {
             racks[rack].node_count += 1;
         }
-        if node.standing == PlanNodeState::Takes {
+        if plan_node.standing == PlanNodeState::Takes {
             racks[rack].recipients.push(to_index(nodes.len())?);
         }
         nodes.push(NodeInfo {
-            id: node.id,
-            hash: hash::node(&node.id.to_string()),
-            weight: node.weight,
+            id: plan_node.id,
+            hash: hash::node(&plan_node.id.to_string()),
+            weight: plan_node.weight,
             rack,
-            state: node.standing,
-            capacity: node.capacity.map_or(u64::MAX, u64::from),
-            external_load: node.burden,
+            state: plan_node.standing,
+            capacity: plan_node.capacity.map_or(u64::MAX, u64::from),
+            external_load: plan_node.burden,
         });
     }
     Ok((nodes, racks))
@@ -517,12 +521,12 @@ impl NodeLookup {
         NodeLookup { ids, index_by_id }
     }
 
-    fn find(&self, node: NodeId) -> Option<u32> {
+    fn find(&self, id: NodeId) -> Option<u32> {
         if self.index_by_id.is_empty() {
-            let position = self.ids.binary_search(&node).ok()?;
+            let position = self.ids.binary_search(&id).ok()?;
             return u32::try_from(position).ok();
         }
-        let position = usize::try_from(node.value()).ok()?;
+        let position = usize::try_from(id.value()).ok()?;
         let node_index = *self.index_by_id.get(position)?;
         if node_index == NO_NODE { None } else { Some(node_index) }
     }

@@ -85,9 +85,9 @@ impl Issuer {
             chain.push(certificate);
         }
         let issuing_ca = chain.first().ok_or(IssuerError::NoCertificate)?;
-        let is_authority =
+        let is_ca =
             is_self_signed(issuing_ca) || parse_certificate(issuing_ca).is_some_and(|parsed| parsed.is_ca());
-        if !is_authority {
+        if !is_ca {
             return Err(IssuerError::NotACa);
         }
         Ok(Issuer { key, chain })
@@ -100,12 +100,12 @@ impl Issuer {
 
     /// Checks that all CAs of the chain are valid by the system's clock.
     pub(super) fn check_dates(&self) -> Result<(), CredentialsError> {
-        for authority in self.chain.iter().filter_map(|der| parse_certificate(der)) {
-            let validity = authority.validity();
+        for ca in self.chain.iter().filter_map(|der| parse_certificate(der)) {
+            let validity = ca.validity();
             if !validity.is_valid() {
                 return Err(CredentialsError::Authority(format!(
                     "{:?} has expired or is not valid yet: it lasts from {} to {}",
-                    authority.subject().to_string(),
+                    ca.subject().to_string(),
                     validity.not_before,
                     validity.not_after
                 )));
@@ -123,12 +123,12 @@ impl Issuer {
         subject_key: &impl PublicKeyData,
         trust_anchor: &CertificateDer<'_>,
     ) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
-        let authorities: Vec<X509Certificate<'_>> =
+        let cas: Vec<X509Certificate<'_>> =
             self.chain.iter().filter_map(|der| parse_certificate(der)).collect();
-        let issuing_ca = authorities.first().ok_or(rcgen::Error::CouldNotParseCertificate)?;
+        let issuing_ca = cas.first().ok_or(rcgen::Error::CouldNotParseCertificate)?;
         let (signer, algorithm) = signer_of(&self.key).ok_or(rcgen::Error::CouldNotParseKeyPair)?;
-        for authority in &authorities {
-            params.not_after = params.not_after.min(authority.validity().not_after.to_datetime());
+        for ca in &cas {
+            params.not_after = params.not_after.min(ca.validity().not_after.to_datetime());
         }
         // The validity must not end before it begins.
         params.not_after = params.not_after.max(params.not_before);
@@ -147,15 +147,15 @@ impl Issuer {
         certificate_parts[SIGNATURE_PART_INDEX] =
             yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature, signature_bits));
         let leaf = CertificateDer::from(join_der_sequence(&certificate_parts));
-        let intermediates = self.chain.iter().filter(|authority| !is_self_signed(authority));
-        let mut chain = vec![leaf];
-        chain.extend(intermediates.cloned());
+        let intermediates = self.chain.iter().filter(|ca| !is_self_signed(ca));
+        let mut leaf_chain = vec![leaf];
+        leaf_chain.extend(intermediates.cloned());
         let mut usages = vec![KeyUsage::client_auth()];
         if params.extended_key_usages.contains(&rcgen::ExtendedKeyUsagePurpose::ServerAuth) {
             usages.push(KeyUsage::server_auth());
         }
         for usage in usages {
-            verify(&chain, trust_anchor, usage).map_err(|error| {
+            verify(&leaf_chain, trust_anchor, usage).map_err(|error| {
                 // Keep only the name of the error, because its details are raw bytes.
                 let error_name: String = error.to_string().chars().take_while(char::is_ascii_alphanumeric).collect();
                 CredentialsError::Authority(format!(
@@ -164,7 +164,7 @@ impl Issuer {
                 ))
             })?;
         }
-        Ok(chain)
+        Ok(leaf_chain)
     }
 }
 

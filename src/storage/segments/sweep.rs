@@ -135,12 +135,12 @@ impl SegmentLog {
     fn load_and_scan(&self, segment: &SegmentInfo) -> Result<ScannedSegment, StorageError> {
         let name = segment_name(segment.number);
         let place = self.folder.place();
-        let mut content = match LoadedSegment::load_with_bad_blocks_zeroed(
+        let mut loaded_segment = match LoadedSegment::load_with_bad_blocks_zeroed(
             &*self.folder,
             segment.number,
             self.owner_hash,
         ) {
-            Ok(content) => content,
+            Ok(loaded_segment) => loaded_segment,
             Err(SegmentError::Io(error)) => return Err(self.storage_error(&error)),
             Err(error @ (SegmentError::OtherOwner | SegmentError::Header(_) | SegmentError::Damaged(_))) => {
                 return Ok(ScannedSegment {
@@ -150,35 +150,36 @@ impl SegmentLog {
             }
         };
         let mut positions = BatchPositions::default();
-        let first_damage_offset = content.scan(segment.end, |decoded, file_bytes| {
-            positions.has_damage |= !decoded.damaged_payloads.is_empty();
-            for change in decoded.changes() {
+        let first_damage_offset = loaded_segment.scan(segment.end, |decoded_record, file_bytes| {
+            positions.has_damage |= !decoded_record.damaged_payloads.is_empty();
+            for change in decoded_record.changes() {
                 if let Some((partition, entry)) = change.batch() {
                     let payload = file_bytes.get(entry.records.range()).unwrap_or_default();
                     positions.add_batch(partition, entry, payload);
                 }
             }
         });
-        positions.corrections = content.corrections;
+        positions.corrections = loaded_segment.corrections;
         let damage = first_damage_offset.map(|offset| StorageError::Damaged {
             place,
             record: format!("{name} at byte {offset}"),
             reason: "the record there is missing or damaged, but later records exist".to_owned(),
         });
-        Ok(ScannedSegment { file_bytes: content.bytes.into(), positions, damage })
+        Ok(ScannedSegment { file_bytes: loaded_segment.bytes.into(), positions, damage })
     }
 }
 
 impl ScannedSegment {
     /// Passes the batches of an extent to `visit`, with placeholders for lost ones. Returns whether `visit` wants more.
     fn visit_extent(&self, partition: PartitionId, extent: &LogExtent, visit: Visitor<'_>) -> bool {
-        let mut from = extent.first;
-        while from < extent.end {
-            let entries = self.positions.batches_from(partition, extent, from);
+        let mut next_offset = extent.first;
+        while next_offset < extent.end {
+            let entries = self.positions.batches_from(partition, extent, next_offset);
             if entries.is_empty() {
-                let lost_offsets = from..self.positions.end_of_missing_records(partition, extent, from);
+                let lost_offsets =
+                    next_offset..self.positions.end_of_missing_records(partition, extent, next_offset);
                 let batch = placeholder_batch(lost_offsets, extent.epoch);
-                from = batch.end();
+                next_offset = batch.end();
                 if !visit(partition, batch) {
                     return false;
                 }
@@ -191,11 +192,11 @@ impl ScannedSegment {
                     Some(_) | None => Bytes::new(),
                 };
                 let mut batch = entry.batch(payload);
-                // A placeholder must not cover records before `from`. They may have been repaired, and visited at their new place.
-                if is_placeholder(&batch) && batch.first < from {
-                    batch = placeholder_batch(from..batch.end(), extent.epoch);
+                // A placeholder must not cover records before `next_offset`. They may have been repaired, and visited at their new place.
+                if is_placeholder(&batch) && batch.first < next_offset {
+                    batch = placeholder_batch(next_offset..batch.end(), extent.epoch);
                 }
-                from = batch.end();
+                next_offset = batch.end();
                 if !visit(partition, batch) {
                     return false;
                 }

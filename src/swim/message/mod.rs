@@ -423,8 +423,8 @@ impl<'a> Reader<'a> {
     /// Reads the next update. Returns `None` if its type belongs to a later version.
     #[inline(always)]
     fn next_update(&mut self, base_generation: u32) -> Result<Option<Update<'a>>, Malformed> {
-        let [update_type, length] = self.array()?;
-        let payload = self.take(usize::from(length))?;
+        let [update_type, payload_length] = self.array()?;
+        let payload = self.take(usize::from(payload_length))?;
         if update_type > UPDATE_LEFT {
             return Ok(None);
         }
@@ -480,20 +480,20 @@ impl Writer {
         bytes.clear();
         bytes.resize(BODY_OFFSET, 0);
         // The module documentation lists the offsets.
-        let head: &mut [u8; BODY_OFFSET] = bytes.first_chunk_mut().expect("it was just made so long");
-        head[..2].copy_from_slice(&MAGIC);
-        head[2] = MAJOR_VERSION;
-        head[3] = MINOR_VERSION;
-        head[4..8].copy_from_slice(&header.cluster);
-        head[KIND_OFFSET] = u8::try_from(header.kind.number()).expect("there are few kinds");
-        head[9] = header.flags();
-        head[10..18].copy_from_slice(&header.source.value().to_le_bytes());
-        head[18..26].copy_from_slice(&header.source_epoch.value().to_le_bytes());
-        head[26..30].copy_from_slice(&header.source_boot.to_le_bytes());
+        let header_bytes: &mut [u8; BODY_OFFSET] = bytes.first_chunk_mut().expect("it was just made so long");
+        header_bytes[..2].copy_from_slice(&MAGIC);
+        header_bytes[2] = MAJOR_VERSION;
+        header_bytes[3] = MINOR_VERSION;
+        header_bytes[4..8].copy_from_slice(&header.cluster);
+        header_bytes[KIND_OFFSET] = u8::try_from(header.kind.number()).expect("there are few kinds");
+        header_bytes[9] = header.flags();
+        header_bytes[10..18].copy_from_slice(&header.source.value().to_le_bytes());
+        header_bytes[18..26].copy_from_slice(&header.source_epoch.value().to_le_bytes());
+        header_bytes[26..30].copy_from_slice(&header.source_boot.to_le_bytes());
         let destination = header.destination.map_or(ANY_DESTINATION, NodeId::value);
-        head[30..38].copy_from_slice(&destination.to_le_bytes());
-        head[38..42].copy_from_slice(&header.sequence.to_le_bytes());
-        head[42..HEADER_BYTES].copy_from_slice(&header.membership_hash.to_le_bytes());
+        header_bytes[30..38].copy_from_slice(&destination.to_le_bytes());
+        header_bytes[38..42].copy_from_slice(&header.sequence.to_le_bytes());
+        header_bytes[42..HEADER_BYTES].copy_from_slice(&header.membership_hash.to_le_bytes());
         let base_generation = header.source_epoch.generation();
         let mut writer = Writer { bytes, bytes_max, base_generation, update_count: 0 };
         writer.write_body(body);
@@ -519,21 +519,21 @@ impl Writer {
         if self.update_count == UPDATES_MAX {
             return false;
         }
-        let start = self.bytes.len();
+        let update_start = self.bytes.len();
         // The type and the length are filled in below.
         self.bytes.extend_from_slice(&[0, 0]);
         let payload_start = self.bytes.len();
         let update_type = self.write_update_payload(update);
-        let Ok(length) = u8::try_from(self.bytes.len() - payload_start) else {
-            self.bytes.truncate(start);
+        let Ok(payload_length) = u8::try_from(self.bytes.len() - payload_start) else {
+            self.bytes.truncate(update_start);
             return false;
         };
         if self.bytes.len() > self.bytes_max {
-            self.bytes.truncate(start);
+            self.bytes.truncate(update_start);
             return false;
         }
-        self.bytes[start] = update_type;
-        self.bytes[start + 1] = length;
+        self.bytes[update_start] = update_type;
+        self.bytes[update_start + 1] = payload_length;
         self.update_count += 1;
         true
     }

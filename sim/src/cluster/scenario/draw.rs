@@ -156,12 +156,12 @@ impl Shape {
     /// Lowers a random subset of the limits, in three of four runs.
     pub fn lower_limits(&mut self, rng: &mut Stream) {
         // The chance that each limit is lowered in this run, in tenths.
-        let lowering_tenths = *pick(rng, &[0, 3, 6, 8]);
+        let chance_in_tenths = *pick(rng, &[0, 3, 6, 8]);
         if self.is_large() {
             return;
         }
         for (knob, values) in KNOBS {
-            let is_lowered = rng.chance(lowering_tenths, 10);
+            let is_lowered = rng.chance(chance_in_tenths, 10);
             let value = draw_in(rng, values);
             // An upgrade may start below feature level 4, where a full session table ends sessions that are in use.
             let must_keep_default = knob == Knob::Sessions && self.has_upgrade();
@@ -169,10 +169,10 @@ impl Shape {
                 self.set_knob(knob, value);
             }
         }
-        if rng.chance(lowering_tenths, 10) {
+        if rng.chance(chance_in_tenths, 10) {
             self.snapshot_bytes = *pick(rng, &[20_000, 100_000]);
         }
-        if rng.chance(lowering_tenths, 10) {
+        if rng.chance(chance_in_tenths, 10) {
             // The limits in bytes must admit a batch of four records.
             let batch_bytes_max = self.record_bytes_max * 4;
             self.record_limits = Some(RecordLimits {
@@ -183,11 +183,11 @@ impl Shape {
             });
         }
         // This limit is lowered half as often as the others.
-        if rng.chance(lowering_tenths, 20) {
+        if rng.chance(chance_in_tenths, 20) {
             self.retained_bytes = 2000;
         }
         for (knob, values) in PARTITION_KNOBS {
-            if self.has_partitions() && rng.chance(lowering_tenths, 10) {
+            if self.has_partitions() && rng.chance(chance_in_tenths, 10) {
                 self.set_knob(knob, draw_in(rng, values));
             }
         }

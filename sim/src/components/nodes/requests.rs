@@ -290,10 +290,10 @@ fn change_policy(world: &mut World, node: NodeId) -> (Request, Expected) {
 /// Fences or deregisters a node, which may be running.
 fn evict(world: &mut World, receiver: NodeId) -> (Request, Expected) {
     let node = world.random_node();
-    let record = world.processes.node(receiver).metadata().node(node);
+    let node_record = world.processes.node(receiver).metadata().node(node);
     // Zeros stand in for an unregistered node, about which any command is rejected.
-    let epoch = record.map(|record| record.epoch).unwrap_or_default();
-    let record_version = record.map(|record| record.changed).unwrap_or_default();
+    let epoch = node_record.map(|node_record| node_record.epoch).unwrap_or_default();
+    let record_version = node_record.map(|node_record| node_record.changed).unwrap_or_default();
     let commands = [
         Command::FenceNode { node, epoch, seen: record_version, reason: FenceReason::Operator },
         Command::DeregisterNode { node, epoch },

@@ -83,31 +83,31 @@ const WEIGHTED_FAULTS: [Fault; 12] = [
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     VERBOSE.set(verbose);
     // A scenario writes the hash of its events here instead of returning it, so that the hash survives a panic.
-    let mut trace = 0;
+    let mut trace_hash = 0;
     let violation = catch_violation(|| match seed % 8 {
-        0 => run_with_partition(seed, &mut trace),
-        4 => run_with_clone(seed, &mut trace),
-        _ => run_with_faults(Seed::new(seed).stream("chaos", 0), seed, &mut trace),
+        0 => run_with_partition(seed, &mut trace_hash),
+        4 => run_with_clone(seed, &mut trace_hash),
+        _ => run_with_faults(Seed::new(seed).stream("chaos", 0), seed, &mut trace_hash),
     });
-    let mut extra_trace = 0;
-    let violation = violation.or_else(|| catch_violation(|| run_extra_scenario(seed, &mut extra_trace)));
-    Outcome { trace: trace ^ extra_trace, violation, ..Outcome::default() }
+    let mut extra_trace_hash = 0;
+    let violation = violation.or_else(|| catch_violation(|| run_extra_scenario(seed, &mut extra_trace_hash)));
+    Outcome { trace: trace_hash ^ extra_trace_hash, violation, ..Outcome::default() }
 }
 
 /// Runs the extra scenario of a seed, if it has one, and returns its violation. [`over_quic`] and [`solo`] panic
 /// instead of returning one.
-fn run_extra_scenario(seed: u64, trace: &mut u64) -> Option<String> {
+fn run_extra_scenario(seed: u64, trace_hash: &mut u64) -> Option<String> {
     match seed % 16 {
         0 => {
-            *trace = over_quic::run_seed(seed);
+            *trace_hash = over_quic::run_seed(seed);
             None
         }
-        1 | 9 => fleet::start_partitioned(seed, trace),
-        2 => fleet::crash_majority(seed, trace),
-        3 => fleet::isolate_member(seed, trace),
-        5 => fleet::update_metadata(seed, trace),
+        1 | 9 => fleet::start_partitioned(seed, trace_hash),
+        2 => fleet::crash_majority(seed, trace_hash),
+        3 => fleet::isolate_member(seed, trace_hash),
+        5 => fleet::update_metadata(seed, trace_hash),
         6 | 7 | 10 | 11 => {
-            *trace = solo::run_seed(seed);
+            *trace_hash = solo::run_seed(seed);
             None
         }
         _ => None,
@@ -120,7 +120,7 @@ fn run_extra_scenario(seed: u64, trace: &mut u64) -> Option<String> {
 /// The run ends with the tape, or after a few faults. For one seed in sixteen, the members must then agree.
 #[must_use]
 pub fn play_tape(input: &[u8]) -> Outcome {
-    let mut trace = 0;
+    let mut trace_hash = 0;
     let (seed, tape) = match input {
         [first_byte, rest @ ..] => (u64::from(*first_byte), rest),
         [] => (0, input),
@@ -137,11 +137,15 @@ pub fn play_tape(input: &[u8]) -> Outcome {
             }
             inject_fault(&mut world, &mut rng);
         }
-        trace = world.trace();
+        trace_hash = world.trace();
         let checks_agreement = seed % 16 == 15;
-        if checks_agreement { heal_and_check(world, &mut trace) } else { find_false_conflict_report(&world) }
+        if checks_agreement {
+            heal_and_check(world, &mut trace_hash)
+        } else {
+            find_false_conflict_report(&world)
+        }
     });
-    Outcome { trace, violation, ..Outcome::default() }
+    Outcome { trace: trace_hash, violation, ..Outcome::default() }
 }
 
 /// Returns the violation that a run found, or the message of its panic.
@@ -153,15 +157,15 @@ fn catch_violation(run_world: impl FnOnce() -> Option<String>) -> Option<String>
 }
 
 /// Injects random faults for [`FAULT_DURATION`], and returns the violation, if any.
-fn run_with_faults(mut rng: Stream, seed: u64, trace: &mut u64) -> Option<String> {
+fn run_with_faults(mut rng: Stream, seed: u64, trace_hash: &mut u64) -> Option<String> {
     let member_count = rng.between(3, 12);
     let mut world = start_world(member_count, &mut rng, seed);
     while world.now() < Instant::ORIGIN + FAULT_DURATION {
         world.run_for(Duration::from_millis(rng.between(50, 4000)));
         inject_fault(&mut world, &mut rng);
-        *trace = world.trace();
+        *trace_hash = world.trace();
     }
-    heal_and_check(world, trace)
+    heal_and_check(world, trace_hash)
 }
 
 /// Starts the members on a network that loses datagrams in half of the runs, and corrupts them in a quarter.
@@ -179,10 +183,10 @@ fn start_world(member_count: u64, rng: &mut Stream, seed: u64) -> World {
 }
 
 /// Ends the faults, and waits until the members agree.
-fn heal_and_check(mut world: World, trace: &mut u64) -> Option<String> {
+fn heal_and_check(mut world: World, trace_hash: &mut u64) -> Option<String> {
     end_faults(&mut world);
     let time_to_agree = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, all_agree);
-    *trace = world.trace();
+    *trace_hash = world.trace();
     if let Some(violation) = find_false_conflict_report(&world) {
         return Some(violation);
     }
@@ -200,7 +204,7 @@ fn find_false_conflict_report(world: &World) -> Option<String> {
 }
 
 /// Clones the host of a member that is stopped, and starts both. Returns the violation, if any.
-fn run_with_clone(seed: u64, trace: &mut u64) -> Option<String> {
+fn run_with_clone(seed: u64, trace_hash: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("clone", 0);
     let member_count = rng.between(2, 12);
     let loss_ppm = if rng.chance(1, 2) { rng.below(100_000) } else { 0 };
@@ -222,7 +226,7 @@ fn run_with_clone(seed: u64, trace: &mut u64) -> Option<String> {
     let time_to_report =
         world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, |world| !world.reported_events.is_empty());
     world.run_for(Duration::from_secs(60));
-    *trace = world.trace();
+    *trace_hash = world.trace();
     // A member that loses an ID conflict is fenced: it stops gossiping.
     let is_fenced = |slot| world.swim(slot).is_some_and(|swim| swim.lifecycle() == Lifecycle::Fenced);
     let is_original_fenced = is_fenced(original);
@@ -236,7 +240,7 @@ fn run_with_clone(seed: u64, trace: &mut u64) -> Option<String> {
     // The operator stops the fenced member, or the clone if none was fenced.
     world.crash(if is_original_fenced { original } else { clone });
     let time_to_agree = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, agrees_on_membership);
-    *trace = world.trace();
+    *trace_hash = world.trace();
     time_to_agree.is_none().then(|| describe_disagreement(&world))
 }
 
@@ -249,7 +253,7 @@ fn is_id_conflict(event: &Event) -> bool {
 ///
 /// A short partition ends before the longest suspicion timeout (35 s among 30 members, 43 s among 60), so the halves
 /// only suspect each other. In a long one, they first declare each other dead, and only later deaths count.
-fn run_with_partition(seed: u64, trace: &mut u64) -> Option<String> {
+fn run_with_partition(seed: u64, trace_hash: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("moment", 0);
     let member_count = to_usize(rng.between(30, 60));
     let is_long = seed.is_multiple_of(32);
@@ -265,7 +269,7 @@ fn run_with_partition(seed: u64, trace: &mut u64) -> Option<String> {
     world.run_for(Duration::from_millis(rng.between(4000, 34_000)));
     world.heal_partition();
     let time_to_agree = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, agrees_without_suspects);
-    *trace = world.trace();
+    *trace_hash = world.trace();
     if let Some(death) = world.reported_events.first() {
         return Some(format!("{:?} at {:?}", death.event, death.at));
     }
@@ -351,14 +355,14 @@ fn all_agree(world: &World) -> bool {
         return agrees_on_membership(world) && world.running().all(|(_, swim)| knows_metadata(world, swim));
     }
     // In a corrupted datagram, a running member may have claimed that it left. The receivers rightly believe that.
-    world.running().all(|(observer, swim)| {
+    world.running().all(|(observer_slot, swim)| {
         let state_of = |slot: usize| swim.member(id_of(slot)).map(|member| member.state);
         let knows_all_running =
             world.running().all(|(slot, _)| matches!(state_of(slot), Some(State::Alive | State::Left)));
         let mut live_members = swim.members().filter(|member| member.state.is_live());
         let are_live_members_running =
             live_members.all(|member| world.swim(slot_of(member.record.id)).is_some());
-        let considers_itself_alive = state_of(observer) == Some(State::Alive);
+        let considers_itself_alive = state_of(observer_slot) == Some(State::Alive);
         knows_all_running && are_live_members_running && considers_itself_alive && knows_metadata(world, swim)
     })
 }
@@ -368,8 +372,8 @@ fn knows_metadata(world: &World, swim: &Swim) -> bool {
     swim.members().filter(|member| member.state.is_live()).all(|member| {
         let id = member.record.id;
         // A member that is down has no current metadata to compare with.
-        let Some(owner) = world.swim(slot_of(id)) else { return true };
-        owner.metadata(id) == swim.metadata(id)
+        let Some(member_swim) = world.swim(slot_of(id)) else { return true };
+        member_swim.metadata(id) == swim.metadata(id)
     })
 }
 

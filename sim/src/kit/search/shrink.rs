@@ -98,7 +98,7 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
     fn adopt_first_failing(&mut self, best: &mut Shrunk<S, V>, candidates: Vec<Option<S>>) -> Option<usize> {
         let runs_left = to_usize(self.runs_max.saturating_sub(best.runs));
         // The candidates that are worth a run, and the index of each in `candidates`.
-        let mut indexes = Vec::new();
+        let mut candidate_indexes = Vec::new();
         let mut scenarios = Vec::new();
         for (index, candidate) in candidates.into_iter().enumerate() {
             if scenarios.len() == runs_left {
@@ -108,13 +108,13 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
                 && scenario != best.scenario
                 && scenario.is_within_fault_budget()
             {
-                indexes.push(index);
+                candidate_indexes.push(index);
                 scenarios.push(scenario);
             }
         }
         // The iterator is lazy, so no chunk runs after the first failure.
         let results = scenarios.chunks(self.jobs.max(1)).flat_map(self.find_failures);
-        for (position, (scenario, result)) in scenarios.iter().zip(results).enumerate() {
+        for (scenario_index, (scenario, result)) in scenarios.iter().zip(results).enumerate() {
             best.runs += 1;
             let Some((violation, _violated_at)) = result else { continue };
             best.scenario = scenario.clone();
@@ -124,7 +124,7 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
                 // Cancel the search: with no runs left, all remaining phases end at once.
                 self.runs_max = 0;
             }
-            return Some(indexes[position]);
+            return Some(candidate_indexes[scenario_index]);
         }
         None
     }

@@ -48,8 +48,8 @@ pub(super) async fn run_watcher(actor: &Actor, client: &Client, watch_id: u64) {
         let next_changes = timeout(actor.random_millis(50, 7000), actor.call(watch.next()));
         let wait_result = actor.until_phase(Phase::WorkOver, next_changes).await;
         // `None` if the work is over, or the wait has timed out.
-        let response = wait_result.and_then(Result::ok);
-        match response {
+        let watch_result = wait_result.and_then(Result::ok);
+        match watch_result {
             Some(Ok(changes)) => actor.observe(watched(&keyspace, watch_id, &range, position, changes)),
             // The store refuses a position that its history no longer has.
             Some(Err(ClientError::Refused(_))) => {
@@ -117,10 +117,10 @@ async fn replay_history(actor: &Actor, keyspace: &Keyspace, watch_id: u64) {
         let Ok(mut watch) = actor.call(keyspace.client.watch(range.clone(), Some(position))).await else {
             return;
         };
-        let Ok(response) = timeout(actor.random_millis(200, 500), actor.call(watch.next())).await else {
+        let Ok(watch_result) = timeout(actor.random_millis(200, 500), actor.call(watch.next())).await else {
             return;
         };
-        match response {
+        match watch_result {
             // The history is complete after the index `kept`.
             Err(ClientError::Refused(Refusal::Compacted(compacted))) => position = compacted.kept,
             // Changes since the start of the log cannot be checked, because the history begins with the first transaction.

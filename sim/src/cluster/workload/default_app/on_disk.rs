@@ -73,7 +73,7 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
         // After a failed sync, the page cache may hold data that is not on the disk.
         disk.evict_cache();
         let database = redb::Builder::new().create_with_backend(disk.clone())?;
-        let mut store = LedgerOnDisk {
+        let mut ledger_on_disk = LedgerOnDisk {
             open_transaction: None,
             database,
             disk,
@@ -83,11 +83,11 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
             dirty_version: None,
         };
         // Creates the table, so that a view can open it.
-        store.transaction()?.open_table(ROWS)?;
+        ledger_on_disk.transaction()?.open_table(ROWS)?;
         let no_journal_changes = &[];
         let sync = false;
-        store.commit(no_journal_changes, sync)?;
-        Ok(store)
+        ledger_on_disk.commit(no_journal_changes, sync)?;
+        Ok(ledger_on_disk)
     }
 
     /// Returns the open transaction, after beginning one if necessary.

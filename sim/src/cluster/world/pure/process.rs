@@ -301,13 +301,15 @@ impl<M: StateMachine> Process<M> {
 
     /// Returns a connection to a peer, if the process has any.
     pub(super) fn route(&self, to: &Peer) -> Option<Route> {
-        let mut routes =
+        let mut connections =
             self.connections.iter().map(|(address, node_id)| Route { host: address.node, node_id: *node_id });
         match to {
             // A minimal driver takes the last of several connections, and other drivers take the first.
-            Peer::Node(id) if self.has_minimal_driver => routes.rfind(|route| route.node_id == id.value()),
-            Peer::Node(id) => routes.find(|route| route.node_id == id.value()),
-            Peer::Address(name) => routes.find(|route| route.host == Address::of(name).node),
+            Peer::Node(id) if self.has_minimal_driver => {
+                connections.rfind(|connection| connection.node_id == id.value())
+            }
+            Peer::Node(id) => connections.find(|connection| connection.node_id == id.value()),
+            Peer::Address(name) => connections.find(|connection| connection.host == Address::of(name).node),
         }
     }
 
