@@ -148,10 +148,13 @@ impl Recorder {
     /// key.
     #[must_use]
     pub fn new(settings: Settings, handle: Handle, hash_key: Key) -> (Recorder, Trigger) {
-        let requests = Arc::<RecordingRequests>::default();
-        let trigger = Trigger { requests: Arc::clone(&requests), handle };
+        let shared = Arc::<RecordingRequests>::default();
+        let trigger = Trigger { requests: Arc::clone(&shared), handle };
         let ring = Ring::new(settings.bytes, settings.payloads, hash_key);
-        (Recorder { ring, settings, requests, pending_alarm: None, last_recorded_alarm_at: None }, trigger)
+        (
+            Recorder { ring, settings, requests: shared, pending_alarm: None, last_recorded_alarm_at: None },
+            trigger,
+        )
     }
 
     fn on_alarm(&mut self, now: Instant, description: String) {
@@ -183,15 +186,15 @@ impl Recorder {
     /// Writes the recorded steps to a file on a separate thread.
     fn write_in_background(&mut self, reason: Reason, waiters: Vec<RecordingSender>) {
         let settings = self.settings.clone();
-        let requests = Arc::clone(&self.requests);
-        requests.is_writing.store(true, Ordering::Release);
+        let shared = Arc::clone(&self.requests);
+        shared.is_writing.store(true, Ordering::Release);
         let tape = self.ring.take(reason);
         let write_and_reply = move || {
             let result = match tape {
                 Some(tape) => save_and_log(&settings, tape),
                 None => Err(RecorderError::Nothing),
             };
-            requests.is_writing.store(false, Ordering::Release);
+            shared.is_writing.store(false, Ordering::Release);
             for waiter in waiters {
                 let _ = waiter.send(result.clone());
             }

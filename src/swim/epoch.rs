@@ -54,10 +54,10 @@ impl Epoch {
     #[must_use]
     pub fn at_start(wall_clock: WallSeconds, remembered: Option<Epoch>) -> Epoch {
         let WallSeconds(generation) = wall_clock;
-        let from_clock = Epoch(u64::from(generation) << INCARNATION_BITS);
+        let epoch_from_clock = Epoch(u64::from(generation) << INCARNATION_BITS);
         match remembered {
-            Some(last_epoch) => last_epoch.next().max(from_clock),
-            None => from_clock,
+            Some(last_epoch) => last_epoch.next().max(epoch_from_clock),
+            None => epoch_from_clock,
         }
     }
 

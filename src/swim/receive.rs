@@ -52,7 +52,7 @@ impl Swim {
         bytes: Vec<u8>,
     ) -> Effect {
         let is_within_rate_limit = self.rate_limit.try_spend(sender_id, DATAGRAM_COST);
-        let effect = if is_within_rate_limit {
+        let changed_timers = if is_within_rate_limit {
             match parse(&bytes) {
                 Ok(datagram) => self.accept(sender_id, source_address, &datagram),
                 Err(malformed) => {
@@ -65,7 +65,7 @@ impl Swim {
             Effect::Any
         };
         self.sender.recycle_buffer(bytes);
-        effect
+        changed_timers
     }
 
     /// Counts a malformed datagram. One with an unsupported version is also answered, at most once per period.
@@ -74,8 +74,8 @@ impl Swim {
         if malformed != Malformed::Version {
             return;
         }
-        let was_reported = self.report_version_mismatch(sender_id);
-        if !was_reported {
+        let is_newly_reported = self.report_version_mismatch(sender_id);
+        if !is_newly_reported {
             return;
         }
         let versions = Body::Versions { min: MAJOR_VERSION, max: MAJOR_VERSION };

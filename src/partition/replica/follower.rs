@@ -160,12 +160,12 @@ impl Replica {
 
     /// Truncates the log to the point where it agrees with the leader's (KIP-101, KIP-279). Returns whether anything was removed.
     ///
-    /// In the leader's log, `epoch` ends at `leader_end`. The leader has none of the later epochs of this log.
-    fn truncate_diverged(&mut self, epoch: LeaderEpoch, leader_end: Offset) -> bool {
-        let (local_epoch, local_end) = self.epochs.end_of(epoch, self.log.end);
+    /// In the leader's log, `diverging_epoch` ends at `leader_end`. The leader has none of the later epochs of this log.
+    fn truncate_diverged(&mut self, diverging_epoch: LeaderEpoch, leader_end: Offset) -> bool {
+        let (local_epoch, local_end) = self.epochs.end_of(diverging_epoch, self.log.end);
         let divergence_offset = match local_epoch {
-            Some(local_epoch) if local_epoch == epoch => local_end.min(leader_end),
-            // This log has no records of `epoch`, so all of its later epochs are removed.
+            Some(local_epoch) if local_epoch == diverging_epoch => local_end.min(leader_end),
+            // This log has no records of `diverging_epoch`, so all of its later epochs are removed.
             Some(_) => local_end,
             // All epochs in this log are later, so nothing is left.
             None => self.log.start,

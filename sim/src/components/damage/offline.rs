@@ -30,17 +30,17 @@ pub(super) fn open_store<F: Folder>(folder: F) -> Result<SegmentStorage<F>, Stor
 
 /// Runs a random offline tool on a copy of the directory.
 pub(super) fn run_random_tool(run: &mut Run, disk: &SimFolder, faults: &Faults) {
-    let copy = disk.duplicate();
+    let disk_copy = disk.duplicate();
     if run.rng.chance(1, 3) {
-        layout::remove(&copy, "checkpoint");
+        layout::remove(&disk_copy, "checkpoint");
     }
-    run.print_event(format_args!("an operator inspects {:?}", layout::file_names(&copy)));
+    run.print_event(format_args!("an operator inspects {:?}", layout::file_names(&disk_copy)));
     // The first two checks judge their errors themselves.
     let result = match run.rng.below(5) {
-        0 => return check_salvage(run, &copy, faults, NO_QUARANTINE_PREFIX),
-        1 => return check_partial_copy(run, &copy),
-        2 => check_full_replay(run, copy),
-        _ => check_verification(run, copy),
+        0 => return check_salvage(run, &disk_copy, faults, NO_QUARANTINE_PREFIX),
+        1 => return check_partial_copy(run, &disk_copy),
+        2 => check_full_replay(run, disk_copy),
+        _ => check_verification(run, disk_copy),
     };
     if let Err(error) = result {
         faults.assert_explains(&error, Severity::FailsReads);
@@ -48,15 +48,15 @@ pub(super) fn run_random_tool(run: &mut Run, disk: &SimFolder, faults: &Faults) 
 }
 
 /// Checks that a replay of all segments, which ignores the checkpoint, finds the state of the model.
-fn check_full_replay(run: &Run, copy: SimFolder) -> Result<(), StorageError> {
-    let recovered = SegmentStorage::open(ReadOnly(copy), &owner(), SALT)?.recover()?;
+fn check_full_replay(run: &Run, disk_copy: SimFolder) -> Result<(), StorageError> {
+    let recovered = SegmentStorage::open(ReadOnly(disk_copy), &owner(), SALT)?.recover()?;
     assert!(recovered == run.history.model.durable, "a full replay finds another state");
     Ok(())
 }
 
 /// Checks that a verification succeeds only if all live batches are intact, and that it counts them correctly.
-fn check_verification(run: &mut Run, copy: SimFolder) -> Result<(), StorageError> {
-    let mut store = open_store(ReadOnly(copy))?;
+fn check_verification(run: &mut Run, disk_copy: SimFolder) -> Result<(), StorageError> {
+    let mut store = open_store(ReadOnly(disk_copy))?;
     let durable = store.recover()?;
     run.history.check_recovered_state(&durable);
     let read_batches = read_logs(&mut store, &durable.logs)?;
@@ -70,24 +70,24 @@ fn check_verification(run: &mut Run, copy: SimFolder) -> Result<(), StorageError
 }
 
 /// Checks that a store without its first segments is rejected, unless it no longer needs them.
-fn check_partial_copy(run: &mut Run, copy: &SimFolder) {
-    let segment_names = layout::segment_names(copy);
+fn check_partial_copy(run: &mut Run, disk_copy: &SimFolder) {
+    let segment_names = layout::segment_names(disk_copy);
     let missing_count = 1 + below(&mut run.rng, segment_names.len());
     for name in &segment_names[..missing_count] {
-        layout::remove(copy, name);
+        layout::remove(disk_copy, name);
     }
-    let snapshot_names = layout::names_with_prefix(copy, "snapshot-");
+    let snapshot_names = layout::names_with_prefix(disk_copy, "snapshot-");
     // Without a snapshot or a spare segment file, what remains could rightly pass for a new store.
     if snapshot_names.is_empty() {
         return;
     }
-    if !layout::names_with_prefix(copy, "spare-").is_empty() && run.rng.chance(1, 4) {
+    if !layout::names_with_prefix(disk_copy, "spare-").is_empty() && run.rng.chance(1, 4) {
         for name in snapshot_names {
-            layout::remove(copy, &name);
+            layout::remove(disk_copy, &name);
         }
     }
-    run.print_event(format_args!("only {:?} were copied", layout::file_names(copy)));
-    if let Ok(recovered) = open_store(copy.attach()).and_then(|mut store| store.recover()) {
+    run.print_event(format_args!("only {:?} were copied", layout::file_names(disk_copy)));
+    if let Ok(recovered) = open_store(disk_copy.attach()).and_then(|mut store| store.recover()) {
         run.history.check_recovered_state(&recovered);
     }
 }
@@ -153,9 +153,9 @@ pub(super) fn check_quarantine(run: &mut Run, disk: &SimFolder, faults: &Faults)
     }
     disk.settle();
     run.marks.add(Mark::Quarantined, 1);
-    let is_whole = layout::names_with_prefix(disk, "damaged.1.log-").len() == segment_count
+    let is_quarantined_together = layout::names_with_prefix(disk, "damaged.1.log-").len() == segment_count
         && layout::names_with_prefix(disk, "damaged.2.").is_empty();
-    assert!(is_whole, "a quarantine splits the store, so that no salvage can read it");
+    assert!(is_quarantined_together, "a quarantine splits the store, so that no salvage can read it");
     check_salvage(run, disk, faults, "damaged.1.");
 }
 

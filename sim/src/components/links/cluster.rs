@@ -119,7 +119,7 @@ impl Cluster {
         let missing_bytes = if self.overloaded_node == Some(host) { Some(u64::MAX) } else { None };
         let disk_space = Room { missing: missing_bytes, ..Room::default() };
         durable.logs = durable.logs.with_room(disk_space);
-        let parts =
+        let node_parts =
             Parts { seams: node_environment, gossip: None, storage, durable, clock: self.wire.clone() };
         let unused_directory = PathBuf::new();
         let builder = NodeBuilder::new(
@@ -135,7 +135,7 @@ impl Cluster {
         let observer = ();
         let node = RaftNode::start_simulated(
             builder,
-            with_boxed_disk(parts),
+            with_boxed_disk(node_parts),
             open_socket,
             operator_credentials,
             tokio::spawn,

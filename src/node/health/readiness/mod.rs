@@ -128,12 +128,12 @@ impl Readiness {
     }
 
     /// Begins to wait for the leader's commit index, which is `None` if the leader has not committed in its term yet.
-    fn set_target(&mut self, cx: &Context, index: Option<LogIndex>, probed_at: Instant) {
+    fn set_target(&mut self, cx: &Context, commit_index: Option<LogIndex>, probed_at: Instant) {
         // The commit index of a busy leader keeps moving, so the earlier target stays while it can be reached in time.
         let has_pending_target =
             self.target.is_some_and(|earlier_target| cx.now < earlier_target.probed_at + lag_max(cx));
-        if !has_pending_target && let Some(index) = index {
-            self.target = Some(CatchUpTarget { index, probed_at });
+        if !has_pending_target && let Some(commit_index) = commit_index {
+            self.target = Some(CatchUpTarget { index: commit_index, probed_at });
             // No further probe is needed until the target is reached or missed.
             self.next_probe_at = (probed_at + lag_max(cx)).max(self.next_probe_at);
             self.on_applied(cx);
@@ -216,10 +216,10 @@ impl Readiness {
         let own_id = cx.config.id;
         // The members with a lost disk that this node replaces.
         let predecessors = || cx.cluster_state.enrollment().predecessors(own_id);
-        let has_vote = |former_member: &NodeId| {
+        let is_voter_or_suspended = |former_member: &NodeId| {
             membership.is_voter(*former_member) || membership.suspended().contains_key(former_member)
         };
-        if let Some(former_member) = predecessors().find(has_vote) {
+        if let Some(former_member) = predecessors().find(is_voter_or_suspended) {
             return Err(NotReady::PredecessorVotes(former_member));
         }
         if !membership.contains(own_id) {
@@ -251,8 +251,8 @@ impl Readiness {
     /// That is twice [`lag_max`] after the last successful probe: a healthy follower completes the next probe by then, even
     /// across an election. A leader needs no probe, but may be deposed, so it gets the same time from now.
     pub(in crate::node) fn state_current_until(&self, cx: &Context) -> Option<Instant> {
-        let proved_at = if cx.is_leader() { cx.now } else { self.caught_up_probe_at? };
-        let valid_until = proved_at + lag_max(cx) * 2;
+        let confirmed_at = if cx.is_leader() { cx.now } else { self.caught_up_probe_at? };
+        let valid_until = confirmed_at + lag_max(cx) * 2;
         (cx.now < valid_until).then_some(valid_until)
     }
 

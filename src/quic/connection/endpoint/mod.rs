@@ -310,11 +310,11 @@ impl ReloadableEndpoint {
 
     /// Uses these credentials for new connections, both to authenticate and to verify peers.
     pub(in crate::quic) fn renew(&mut self, credentials: &Credentials) -> Result<(), EndpointError> {
-        let mut tls_settings = self.tls_settings.clone();
-        tls_settings.renewal_count += 1;
-        verify_credentials(&tls_settings.crypto, &*tls_settings.wall_clock, credentials)?;
-        let acceptor = build_acceptor(&tls_settings, credentials)?;
-        let client_config = client_config(&tls_settings, credentials)?;
+        let mut settings = self.tls_settings.clone();
+        settings.renewal_count += 1;
+        verify_credentials(&settings.crypto, &*settings.wall_clock, credentials)?;
+        let acceptor = build_acceptor(&settings, credentials)?;
+        let client_config = client_config(&settings, credentials)?;
         self.endpoint.set_server_config(acceptor.as_ref().map(Acceptor::config));
         *lock(&self.endpoint.acceptor) = acceptor;
         *lock(&self.endpoint.client_config) = client_config;
@@ -325,7 +325,7 @@ impl ReloadableEndpoint {
             let generation = &self.endpoint.certificate_generation;
             generation.set(generation.get() + 1);
         }
-        self.tls_settings = tls_settings;
+        self.tls_settings = settings;
         self.expiry_unix_secs = credentials.expires();
         self.update_expiry_gauge();
         Ok(())
@@ -354,7 +354,7 @@ pub(in crate::quic) fn open_with_timeouts(
     role: &EndpointRole,
     timeouts: Timeouts,
 ) -> Result<(Endpoint, ReloadableEndpoint), EndpointError> {
-    let tls_settings = TlsSettings {
+    let settings = TlsSettings {
         crypto: Arc::clone(&environment.crypto),
         wall_clock: Arc::clone(&environment.wall),
         entropy: environment.entropy,
@@ -367,15 +367,15 @@ pub(in crate::quic) fn open_with_timeouts(
     if !matches!(role, EndpointRole::Gossip { .. }) {
         config.max_udp_payload_size(UDP_PAYLOAD_BYTES_MAX).expect("between 1,200 and 65,527 bytes");
     }
-    let acceptor = build_acceptor(&tls_settings, credentials)?;
+    let acceptor = build_acceptor(&settings, credentials)?;
     let server_config = acceptor.as_ref().map(Acceptor::config);
     let socket = Arc::clone(&environment.socket);
     let runtime = Arc::clone(&environment.runtime);
     let quinn = quinn::Endpoint::new_with_abstract_socket(config, server_config, socket, runtime)?;
-    let client_config = Arc::new(Mutex::new(client_config(&tls_settings, credentials)?));
+    let client_config = Arc::new(Mutex::new(client_config(&settings, credentials)?));
     let name_cache = Arc::new(NameCache::new(Arc::clone(&environment.resolver)));
     let tls_inputs =
-        Arc::new(Mutex::new(TlsInputs { settings: tls_settings.clone(), credentials: credentials.clone() }));
+        Arc::new(Mutex::new(TlsInputs { settings: settings.clone(), credentials: credentials.clone() }));
     let trust = TrustStore::new(
         Arc::clone(&environment.crypto),
         Arc::clone(&environment.wall),
@@ -396,7 +396,7 @@ pub(in crate::quic) fn open_with_timeouts(
         endpoint: endpoint.clone(),
         identity,
         expiry_unix_secs: credentials.expires(),
-        tls_settings,
+        tls_settings: settings,
     };
     reloadable.update_expiry_gauge();
     Ok((endpoint, reloadable))
@@ -488,10 +488,10 @@ impl Credentials {
 
 /// Builds the configuration for incoming connections. Returns `None` for a client, which accepts none.
 fn build_acceptor(
-    tls_settings: &TlsSettings,
+    settings: &TlsSettings,
     credentials: &Credentials,
 ) -> Result<Option<Acceptor>, CredentialsError> {
-    let TlsSettings { crypto, wall_clock, entropy, role, timeouts, .. } = tls_settings;
+    let TlsSettings { crypto, wall_clock, entropy, role, timeouts, .. } = settings;
     if matches!(role, EndpointRole::Client) {
         return Ok(None);
     }
@@ -526,10 +526,10 @@ fn build_acceptor(
 }
 
 fn client_config(
-    tls_settings: &TlsSettings,
+    settings: &TlsSettings,
     credentials: &Credentials,
 ) -> Result<quinn::ClientConfig, CredentialsError> {
-    let TlsSettings { crypto, wall_clock, entropy, role, timeouts, renewal_count } = tls_settings;
+    let TlsSettings { crypto, wall_clock, entropy, role, timeouts, renewal_count } = settings;
     let mut tls = rustls::ClientConfig::builder_with_details(Arc::clone(crypto), Arc::clone(wall_clock))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(tls_error)?

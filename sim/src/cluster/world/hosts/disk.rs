@@ -101,8 +101,8 @@ impl Disk for SimDisk {
     fn submit_while_idle(&mut self, batch: WriteBatch) {
         self.submit(batch);
         let Some(pause_gate) = self.dedicated_runtime_gate.clone() else { return };
-        let Some(write) = self.pending.last() else { return };
-        let pause_end = (Instant::now() + PAUSE_MAX).min(write.due);
+        let Some(submitted_write) = self.pending.last() else { return };
+        let pause_end = (Instant::now() + PAUSE_MAX).min(submitted_write.due);
         tokio::spawn(async move {
             // The tasks that are ready run first.
             tokio::task::yield_now().await;

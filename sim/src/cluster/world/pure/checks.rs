@@ -99,9 +99,9 @@ impl<A: Application> World<A> {
         let is_new_interval = self.now / interval != host.checked_at / interval;
         host.checked_at = self.now;
         let are_partitions_overdue = self.now >= host.partitions_checked_at + interval;
-        let checks_all_partitions =
+        let should_check_partitions =
             (host.has_partition_output && !has_many_partitions) || are_partitions_overdue;
-        if checks_all_partitions {
+        if should_check_partitions {
             host.partitions_checked_at = self.now;
             host.has_partition_output = false;
         }
@@ -116,8 +116,8 @@ impl<A: Application> World<A> {
         }
         self.trace
             .draw(|picture| add_to_timeline(picture, &self.app, self.now, host_number, &executed_commands));
-        let has_upgrade = self.app.releases() > 1;
-        if has_upgrade && executed_commands.iter().any(|executed| executed.version > 1) {
+        let has_several_releases = self.app.releases() > 1;
+        if has_several_releases && executed_commands.iter().any(|executed| executed.version > 1) {
             reachable!(self.coverage, VersionRaised);
         }
         self.checkers.on_sessions_ended(node_id, &process.take_ended_sessions());
@@ -133,14 +133,14 @@ impl<A: Application> World<A> {
             self.checkers.check_old_release_replicas(node_id, &process.old_release_replicas());
             return;
         };
-        if checks_all_partitions {
+        if should_check_partitions {
             running_node.assert_invariants();
         }
         if running_node.commands_waiting() > 0 {
             reachable!(self.coverage, CommandsWaited);
         }
         self.checkers.check_gossip(node_id, running_node.gossip());
-        if checks_all_partitions {
+        if should_check_partitions {
             self.checkers.check_replicas(node_id, running_node.replicas(), running_node.metadata());
             let is_metadata_new = self.checkers.check_metadata(node_id, running_node.metadata());
             if is_metadata_new {

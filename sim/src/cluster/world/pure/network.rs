@@ -36,7 +36,7 @@ impl<A: Application> World<A> {
         let sender_id = self.configured_id(sender_host);
         let lineage = self.host(sender_host).node().and_then(|running_node| running_node.lineage());
         let route = self.host(sender_host).process.as_ref().and_then(|process| process.route(to));
-        let is_sent = if let Some(Route { host: dialed_host, node_id: receiver_id }) = route {
+        let is_accepted = if let Some(Route { host: dialed_host, node_id: receiver_id }) = route {
             match self.receiving_host(dialed_host, receiver_id, &message) {
                 Some(receiving_host) => {
                     let path = Path { from: sender_host, to: receiving_host };
@@ -50,7 +50,7 @@ impl<A: Application> World<A> {
             false
         };
         match to {
-            Peer::Node(receiver_id) if reports_unreachable && !is_sent => Some(receiver_id.value()),
+            Peer::Node(receiver_id) if reports_unreachable && !is_accepted => Some(receiver_id.value()),
             Peer::Node(_) | Peer::Address(_) => None,
         }
     }
@@ -113,9 +113,10 @@ impl<A: Application> World<A> {
     /// The QUIC server waits until its clients have all replies and know which requests it has not read. Here, an unread
     /// request arrives after the process has ended, and is refused. Queued records are still lost, so producers and
     /// consumers have to retry.
-    pub(super) fn flush_client_links(&mut self, node: u64) {
+    pub(super) fn flush_client_links(&mut self, host_number: u64) {
         let deadline = self.now + CLOSE_TIMEOUT;
-        for path in [Path { from: node, to: CLIENT_HOST }, Path { from: CLIENT_HOST, to: node }] {
+        for path in [Path { from: host_number, to: CLIENT_HOST }, Path { from: CLIENT_HOST, to: host_number }]
+        {
             let Some(link) = self.links.get_mut(&path) else { continue };
             for Departure { at, message } in link.flush(deadline) {
                 self.on_departure(path, at, message);
@@ -124,9 +125,10 @@ impl<A: Application> World<A> {
     }
 
     /// Drops the messages that wait for the links of a host whose process has ended.
-    pub(super) fn clear_links(&mut self, node: u64) {
-        let node_links = self.links.iter_mut().filter(|(path, _)| path.from == node || path.to == node);
-        let link_messages: Vec<LinkMessage> = node_links.flat_map(|(_, link)| link.clear()).collect();
+    pub(super) fn clear_links(&mut self, host_number: u64) {
+        let host_links =
+            self.links.iter_mut().filter(|(path, _)| path.from == host_number || path.to == host_number);
+        let link_messages: Vec<LinkMessage> = host_links.flat_map(|(_, link)| link.clear()).collect();
         for link_message in link_messages.iter() {
             self.discard(link_message);
         }
@@ -148,7 +150,7 @@ impl<A: Application> World<A> {
         let outcome = self.decide_outcome(from, to, || length_of(&message));
         let NetworkOutcome::Delivered {
             delay: delay_micros,
-            overtakes,
+            overtakes: may_reorder,
             again: duplicate_delay_micros,
             damage,
             misdelivered_to,
@@ -173,7 +175,7 @@ impl<A: Application> World<A> {
                 Event::Message { envelope, to, message: message.clone() },
             );
         }
-        let arrives_at = self.arrivals.schedule((Host(from), Host(to)), earliest_arrival, overtakes);
+        let arrives_at = self.arrivals.schedule((Host(from), Host(to)), earliest_arrival, may_reorder);
         self.queue.push(arrives_at, Event::Message { envelope, to, message });
     }
 
@@ -186,9 +188,11 @@ impl<A: Application> World<A> {
         length: impl FnOnce() -> usize,
     ) -> Option<u64> {
         match self.decide_outcome(from, to, length) {
-            NetworkOutcome::Delivered { delay: delay_micros, overtakes, damage: None, .. } => {
+            NetworkOutcome::Delivered {
+                delay: delay_micros, overtakes: may_reorder, damage: None, ..
+            } => {
                 let earliest_arrival = leaves_at + delay_micros * MICROSECOND;
-                Some(self.arrivals.schedule((Host(from), Host(to)), earliest_arrival, overtakes))
+                Some(self.arrivals.schedule((Host(from), Host(to)), earliest_arrival, may_reorder))
             }
             // QUIC drops a damaged packet.
             NetworkOutcome::Delivered { .. } | NetworkOutcome::Dropped(_) => None,
@@ -240,73 +244,75 @@ impl<A: Application> World<A> {
 
     /// Dials a peer. If the path works in both directions and the peer runs, the node learns the ID of the peer.
     /// Otherwise it retries later.
-    pub(super) fn dial(&mut self, node: u64, process_number: u64, address: Address) {
-        let Some(process) = &self.host(node).process else { return };
+    pub(super) fn dial(&mut self, host_number: u64, process_number: u64, address: Address) {
+        let Some(process) = &self.host(host_number).process else { return };
         let has_hung_up = !process.dialed_addresses.contains(&address);
         if has_hung_up {
             return;
         }
-        let reached_host = self.dialed_host(node, address.node);
+        let reached_host = self.dialed_host(host_number, address.node);
         let now = self.now;
         // If no host is reached, the handshake is still sent toward the named host.
-        let peer = reached_host.unwrap_or(address.node);
-        let is_listening =
-            reached_host.is_some() && self.host(peer).process.is_some() && !self.host(peer).is_paused;
+        let peer_host = reached_host.unwrap_or(address.node);
+        let is_listening = reached_host.is_some()
+            && self.host(peer_host).process.is_some()
+            && !self.host(peer_host).is_paused;
         // The packets of a handshake fit every path.
         let handshake_length = || 0;
-        let works_both_ways =
-            self.arrival_time(Path { from: node, to: peer }, now, handshake_length).is_some()
-                && self.arrival_time(Path { from: peer, to: node }, now, handshake_length).is_some();
+        let works_both_ways = self
+            .arrival_time(Path { from: host_number, to: peer_host }, now, handshake_length)
+            .is_some()
+            && self.arrival_time(Path { from: peer_host, to: host_number }, now, handshake_length).is_some();
         if !is_listening || !works_both_ways || !self.names.resolves(address) {
-            let delay = self.random_delay(link_stream_key(node, peer), REDIAL_DELAY_MILLIS);
-            self.queue.push(now + delay, Event::Dial { node, process_number, address });
+            let delay = self.random_delay(link_stream_key(host_number, peer_host), REDIAL_DELAY_MILLIS);
+            self.queue.push(now + delay, Event::Dial { node: host_number, process_number, address });
             return;
         }
-        let peer_id = self.configured_id(peer);
-        let Some(process) = &mut self.host(node).process else { return };
+        let peer_id = self.configured_id(peer_host);
+        let Some(process) = &mut self.host(host_number).process else { return };
         let previous_id = process.connections.insert(address, peer_id);
         if previous_id.is_some_and(|previous_id| previous_id != peer_id) {
             // Another node has taken over the address.
-            self.pass_input(node, link_down(address));
+            self.pass_input(host_number, link_down(address));
         }
         if address.is_alias() {
             self.count_effect_of_kind(FaultKind::TwoNames);
         }
         self.deliver(
-            node,
+            host_number,
             Input::Link { name: address.name(), state: LinkState::Up { node: node_id(peer_id) } },
         );
     }
 
     /// Schedules the first attempt of a node to connect to an address. The node retries until it hangs up.
-    pub(super) fn schedule_dial(&mut self, node: u64, address: Address) {
-        let Some(process) = &mut self.host(node).process else { return };
+    pub(super) fn schedule_dial(&mut self, host_number: u64, address: Address) {
+        let Some(process) = &mut self.host(host_number).process else { return };
         process.dialed_addresses.insert(address);
         let process_number = process.number;
-        let delay = self.random_delay(link_stream_key(node, address.node), DIAL_DELAY_MILLIS);
-        self.queue.push(self.now + delay, Event::Dial { node, process_number, address });
+        let delay = self.random_delay(link_stream_key(host_number, address.node), DIAL_DELAY_MILLIS);
+        self.queue.push(self.now + delay, Event::Dial { node: host_number, process_number, address });
     }
 
     /// Closes the connection of a node to an address and stops dialing it.
-    pub(super) fn hang_up(&mut self, node: u64, address: Address) {
-        if let Some(process) = &mut self.host(node).process {
+    pub(super) fn hang_up(&mut self, host_number: u64, address: Address) {
+        if let Some(process) = &mut self.host(host_number).process {
             process.dialed_addresses.remove(&address);
             process.connections.remove(&address);
         }
     }
 
-    pub(super) fn on_connection_lost(&mut self, node: u64, process_number: u64, address: Address) {
-        let peer = address.node;
-        if self.host(peer).process.is_some() && self.names.resolves(address) {
+    pub(super) fn on_connection_lost(&mut self, host_number: u64, process_number: u64, address: Address) {
+        let peer_host = address.node;
+        if self.host(peer_host).process.is_some() && self.names.resolves(address) {
             // The peer has restarted, and the node has dialed it again since.
             return;
         }
-        if let Some(process) = &mut self.host(node).process {
+        if let Some(process) = &mut self.host(host_number).process {
             process.connections.remove(&address);
         }
-        self.deliver(node, link_down(address));
-        let delay = self.random_delay(link_stream_key(node, peer), REDIAL_DELAY_MILLIS);
-        self.queue.push(self.now + delay, Event::Dial { node, process_number, address });
+        self.deliver(host_number, link_down(address));
+        let delay = self.random_delay(link_stream_key(host_number, peer_host), REDIAL_DELAY_MILLIS);
+        self.queue.push(self.now + delay, Event::Dial { node: host_number, process_number, address });
     }
 }
 
