@@ -114,9 +114,10 @@ impl RequestEffect {
             | Request::FollowMetadata { .. }
             | Request::Explain { .. } => RequestEffect::Read,
             Request::QueryStale { .. } => {
-                // A `NodeRequest` is encoded as a stale query. So are the requests for the records of partitions, which are skipped
-                // because decoding them would copy the records.
-                if !request.is_of_records()
+                // A `NodeRequest` is encoded as a stale query. So are partition requests, which are skipped because decoding them
+                // would copy their records.
+                let is_partition_request = request.is_of_records();
+                if !is_partition_request
                     && let RemoteRequest::Node(node_request) = RemoteRequest::from(request.clone())
                 {
                     RequestEffect::of_node_request(&node_request)
@@ -329,7 +330,7 @@ impl Call {
         }
     }
 
-    /// Makes an earlier attempt, which began at `started_at`, the last one again, because its reply has arrived late.
+    /// Returns to the earlier attempt that began at `started_at`, to handle its late reply.
     pub(super) fn resume_attempt(&mut self, started_at: Instant) {
         self.attempt_started_at = started_at;
     }
@@ -343,8 +344,8 @@ impl Call {
         } else {
             nodes.avoid(now, address);
         }
-        // If most nodes refuse the certificate, they are not at fault. Avoiding them would make the client stick to a node that
-        // is cut off and has missed the revocation.
+        // If most nodes refuse the certificate, they are not at fault. Avoiding them would make the client prefer a node that
+        // is partitioned and has missed the revocation.
         for refusing_node in self.refusals.refusing_nodes_if_majority() {
             nodes.stop_avoiding(refusing_node);
         }
@@ -385,8 +386,9 @@ impl Call {
         // Of consecutive redirects, every second one waits for a backoff, so that a cycle of redirects is not a busy loop.
         let is_redirect =
             matches!(&rejection, Rejection::NotLeader { address: Some(leader), .. } if leader != address);
-        self.followed_redirect = is_redirect && !self.followed_redirect;
-        if self.followed_redirect { Next::AtOnce } else { Next::Pause }
+        let should_retry_at_once = is_redirect && !self.followed_redirect;
+        self.followed_redirect = should_retry_at_once;
+        if should_retry_at_once { Next::AtOnce } else { Next::Pause }
     }
 
     /// Returns whether another attempt of a write could outlast the deadline. That would turn a failure that is known to have
@@ -404,11 +406,14 @@ impl Call {
 
     /// Returns whether another attempt at a busy leader could outlast the deadline, and so leave the outcome unknown.
     fn is_too_late_for_busy_leader(&self, now: Instant) -> bool {
+        if !self.has_command || self.may_have_happened() {
+            return false;
+        }
         let first_attempt_at = self.first_attempt_at.unwrap_or(now);
         let request_timeout = self.deadline.saturating_since(first_attempt_at);
         // The margin is at most 40% of the timeout.
         let margin = BUSY_LEADER_LATENCY_MAX.min(request_timeout / 5 * 2);
-        self.has_command && !self.may_have_happened() && now + margin > self.deadline
+        now + margin > self.deadline
     }
 
     /// Returns the error for a request that is not retried again.

@@ -130,7 +130,7 @@ impl PartitionCall {
         if self.attempts.may_have_happened { None } else { Some(self.attempts.describe_failure()) }
     }
 
-    /// Handles an attempt that was not made, because the leader would have rejected it.
+    /// Records an attempt that was not sent, because the leader would have rejected it with `error`.
     #[cfg(feature = "quic-base")]
     pub(crate) fn record_not_attempted(&mut self, error: &PartitionRequestError) {
         self.record_unsent_attempt(error.to_string());
@@ -193,7 +193,7 @@ impl PartitionCall {
         let may_have_happened = matches!(error_class, ErrorClass::MaybeWritten(_));
         let reason = match error_class {
             ErrorClass::NotWritten(reason) | ErrorClass::MaybeWritten(reason) => reason,
-            ErrorClass::Permanent(unanswered) => return Some(Err(self.final_error(unanswered))),
+            ErrorClass::Permanent(error) => return Some(Err(self.final_error(error))),
         };
         let is_first_unknown_outcome = may_have_happened && !self.attempts.may_have_happened;
         if self.is_write && is_first_unknown_outcome {
@@ -217,22 +217,22 @@ impl PartitionCall {
         }
     }
 
-    /// Returns the final error after an attempt that changed nothing: `unanswered`, or [`Unanswered::Unknown`] if an earlier
+    /// Returns the final error after an attempt that changed nothing: `last_error`, or [`Unanswered::Unknown`] if an earlier
     /// attempt of a write may have been applied.
-    fn final_error(&self, unanswered: Unanswered) -> Unanswered {
-        let reason = match &unanswered {
+    fn final_error(&self, last_error: Unanswered) -> Unanswered {
+        let reason = match &last_error {
             Unanswered::Refused(error) => error.to_string(),
             // The message of `Closed` claims that nothing was changed, which would contradict an unknown outcome.
             Unanswered::Failed(PartitionError::Client(ClientError::Closed)) => {
                 "the client is closed, or its node has shut down".to_owned()
             }
             Unanswered::Failed(error) => error.to_string(),
-            Unanswered::TooLate(_) | Unanswered::Unknown(_) => return unanswered,
+            Unanswered::TooLate(_) | Unanswered::Unknown(_) => return last_error,
         };
         if self.attempts.may_have_happened && self.is_write {
             Unanswered::Unknown(reason)
         } else {
-            unanswered
+            last_error
         }
     }
 }
@@ -248,6 +248,7 @@ enum ErrorClass {
 }
 
 impl ErrorClass {
+    /// Classifies an error of the client as permanent.
     fn of_client_error(error: ClientError) -> ErrorClass {
         ErrorClass::Permanent(Unanswered::Failed(PartitionError::Client(error)))
     }

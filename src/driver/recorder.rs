@@ -95,7 +95,7 @@ pub struct Trigger {
 /// The state that a recorder shares with its triggers and with the thread that writes a recording.
 #[derive(Default)]
 struct RecordingRequests {
-    /// Whether `waiters` may be non-empty. It saves the recorder from locking the list whenever the node has settled.
+    /// Whether `waiters` may be non-empty. It saves the recorder from locking the list after every step of the node.
     has_waiters: AtomicBool,
     waiters: Mutex<Vec<RecordingSender>>,
     /// Whether a recording is being written. There is only one at a time.
@@ -245,6 +245,7 @@ impl<S: StateMachine> Observer<S> for Recorder {
         self.ring.output(output);
     }
 
+    /// Writes a recording if one is due, now that the driver has drained all outputs of the node.
     fn settled(&mut self, _now: Instant, node: &Node<S>) {
         self.ring.settled(node);
         self.free_discarded();
@@ -252,7 +253,7 @@ impl<S: StateMachine> Observer<S> for Recorder {
             self.write_final_recording(Reason::Halted(describe_halt(halt.clone(), self.settings.payloads)));
         } else if let Some(PendingRecording { reason, waiters }) = self.take_pending_recording() {
             self.write_in_background(reason, waiters);
-            // The ring is empty now, and this starts the next recording.
+            // The ring is empty now. A second call of `settled` starts the next recording in it.
             self.ring.settled(node);
         }
     }
@@ -268,7 +269,8 @@ impl<S: StateMachine> Observer<S> for Recorder {
     }
 }
 
-/// Describes a halt for a recording. The errors of a state machine and of its database may quote user data.
+/// Describes a halt for a recording. With hashed payloads, it omits the errors of the state machine and of its database,
+/// which may quote user data.
 fn describe_halt(mut halt: Halt, payloads: Payloads) -> String {
     if payloads != Payloads::Hashed {
         return halt.to_string();
@@ -281,7 +283,7 @@ fn describe_halt(mut halt: Halt, payloads: Payloads) -> String {
     halt.to_string()
 }
 
-/// Writes a tape, which has the steps that were taken from the ring, to a file, and logs the result.
+/// Writes the steps that were taken from the ring to a file, and logs the result.
 fn save_and_log(settings: &Settings, tape: Tape) -> Result<Written, RecorderError> {
     let reason = tape.reason().to_string();
     match save(&settings.folder, tape) {

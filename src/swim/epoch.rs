@@ -24,7 +24,7 @@ use crate::base::time::WallSeconds;
 const CLOCK_LEAD_SECONDS_MAX: u32 = 24 * 60 * 60;
 /// Additional lead that the owner's own epochs may have, so that it can refute any accusation that was accepted.
 const REFUTATION_MARGIN_SECONDS: u32 = 60 * 60;
-/// Maximum amount by which the incarnation in an accusation may exceed the one that this member knows.
+/// Maximum amount by which the incarnation in an accusation may exceed the incarnation in the local table.
 const INCARNATION_LEAP_MAX: u32 = 1 << 20;
 
 /// Number of low bits of an epoch that hold the incarnation number.
@@ -91,7 +91,7 @@ impl Epoch {
         last_in_generation.next()
     }
 
-    /// Returns whether an accusation may carry this epoch.
+    /// Returns whether an accusation may carry this epoch, given the owner's `known_epoch` in the local table.
     pub(super) fn is_plausible_accusation(self, known_epoch: Option<Epoch>, wall_clock: WallSeconds) -> bool {
         let is_accusation = true;
         self.is_plausible(is_accusation, known_epoch, wall_clock)

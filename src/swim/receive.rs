@@ -44,7 +44,7 @@ impl RateLimit {
 }
 
 impl Swim {
-    /// Processes a datagram, and keeps its buffer for reuse. Returns which part of the state it may have changed.
+    /// Processes a datagram, and keeps its buffer for reuse. Returns which timers it may have changed.
     pub(super) fn receive(
         &mut self,
         sender_id: NodeId,
@@ -114,8 +114,10 @@ impl Swim {
             return Effect::Any;
         }
         let reply_to = Target { id: Some(sender_id), address: source_address };
-        if header.destination.is_some_and(|id| id != self.id()) {
+        let is_for_other_member = header.destination.is_some_and(|destination| destination != self.id());
+        if is_for_other_member {
             self.stats.misdirected += 1;
+            // Answering a `WrongNode` in kind could loop forever.
             if header.kind != Kind::WrongNode {
                 self.send(reply_to, Kind::WrongNode, Body::Empty, header.sequence, FirstItem::OwnRecord);
             }
@@ -123,6 +125,7 @@ impl Swim {
         }
         self.stats.received[header.kind.number()] += 1;
         self.grant_grace_period_if_suspect(sender_id);
+        // A roll call pings many members at once after a mass failure. Any datagram counts as an answer.
         self.roll_call.record_answer(sender_id);
         for update in datagram.updates() {
             self.apply_update(&update, sender_id, Some(reply_to));
@@ -155,7 +158,7 @@ impl Swim {
         }
     }
 
-    /// Compares the sender's epoch with the table. Records the sender as evidently alive, or the table as incomplete.
+    /// Compares the sender's epoch with the member table. Records that the sender is alive, or that the table is incomplete.
     fn observe_sender(&mut self, header: &Header) {
         if !header.source_epoch.is_plausible_from_owner(self.wall) {
             self.stats.implausible += 1;
@@ -163,7 +166,8 @@ impl Swim {
         }
         // Equal hashes mean equal tables, including the sender's own entry. So in a quiet cluster the table is
         // not accessed. With thousands of members, that access would be most of the cost of a datagram.
-        if header.membership_hash == self.table.membership_hash() && self.suspicions.is_empty() {
+        let are_tables_equal = header.membership_hash == self.table.membership_hash();
+        if are_tables_equal && self.suspicions.is_empty() {
             self.probing.record_sender(header.source, self.now);
             return;
         }

@@ -25,7 +25,7 @@ const COMBINED_FORMAT_PREFIX: [u8; 2] = [0xff, 0xfe];
 const LENGTH_FIELD_BYTES: usize = size_of::<u64>();
 /// Stands for the last change of a restored machine. It is after every index, so waiting queries assume a change.
 const UNKNOWN_CHANGE_INDEX: LogIndex = LogIndex::new(u64::MAX);
-/// An index that no log reaches, and so no history has compacted.
+/// An index that no log reaches, so it is never compacted.
 const FAR_FUTURE_INDEX: LogIndex = LogIndex::new(u64::MAX / 2);
 /// The key that is reported as changed after every change of a machine that does not implement `changed_keys`.
 const ANY_MACHINE_KEY: &[u8] = OWN_QUERY_PREFIX;
@@ -267,6 +267,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         );
     }
 
+    /// Returns whether a command may enlarge the state.
     fn grows(&self, command: &[u8]) -> bool {
         match self.layout.route_command(self.version, command) {
             Destination::Store(command) => self.store.grows(command),
@@ -278,9 +279,9 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         match self.layout.route_query(self.version, query) {
             Destination::Store(query) => self.store.waits_for(query),
             Destination::Machine(query) => {
-                let prefix = self.machine.waits_for(query)?;
+                let key_prefix = self.machine.waits_for(query)?;
                 if self.machine_reports_changed_keys() {
-                    Some(namespaced_machine_key(&prefix))
+                    Some(namespaced_machine_key(&key_prefix))
                 } else {
                     Some(Bytes::from_static(ANY_MACHINE_KEY))
                 }
@@ -409,7 +410,9 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         }))
     }
 
+    /// Swaps the state with a decoded snapshot. Returns `false`, and changes nothing, if the machine cannot do so.
     fn exchange(&mut self, decoded: &mut Decoded) -> bool {
+        // `value` downcasts, and fails for the result of another decoder.
         let Some(DecodedParts { version, store, machine }) = decoded.value() else { return false };
         if let Some(machine) = machine {
             let is_exchanged = self.machine.exchange(machine);
@@ -444,6 +447,7 @@ struct SplitSnapshot<'a> {
     machine_snapshot: Option<&'a [u8]>,
 }
 
+/// Splits a snapshot into its parts, and decodes that of the store.
 fn split_snapshot(layout: Layout, version: u16, snapshot: &[u8]) -> Result<SplitSnapshot<'_>, RestoreError> {
     if !layout.has_store(version) {
         return Ok(SplitSnapshot { store: None, machine_snapshot: Some(snapshot) });

@@ -88,9 +88,11 @@ pub fn open_store_for_writing(
 ) -> Result<(Owner, SegmentStorage<SystemFolder>), Failure> {
     let credentials = node_file.credentials()?;
     let owner = Owner { cluster: credentials.identity().cluster.clone(), node: node_file.settings.node_id };
+    // `claim` takes the lock on the directory.
     let folder = SystemFolder::claim(&node_file.runnable.data_dir)?;
     check_no_unfinished_recovery(&folder)?;
-    let salt = system_entropy()?.stream("segment salt", 0).draw();
+    let mut salt_rng = system_entropy()?.stream("segment salt", 0);
+    let salt = salt_rng.draw();
     let storage = SegmentStorage::resume(folder, &owner, salt, |_progress| {})?;
     Ok((owner, storage))
 }
@@ -122,19 +124,20 @@ pub fn format_partitions(partitions: &[(String, u32)]) -> String {
 
 /// Prints how many partitions the surviving node has, and which ones lose records.
 fn print_partition_losses(holdings: &Holdings) {
-    let Holdings { complete: complete_count, partial, missing } = holdings;
+    let Holdings { complete: complete_count, partial: incomplete_partitions, missing: missing_partitions } =
+        holdings;
     println!(
         "  partitions on this node      {complete_count} complete, {} incomplete, {} missing",
-        partial.len(),
-        missing.len()
+        incomplete_partitions.len(),
+        missing_partitions.len()
     );
-    if !partial.is_empty() {
-        println!("LOST: records that only other nodes had, of {}.", format_partitions(partial));
+    if !incomplete_partitions.is_empty() {
+        println!("LOST: records that only other nodes had, of {}.", format_partitions(incomplete_partitions));
     }
-    if !missing.is_empty() {
+    if !missing_partitions.is_empty() {
         println!(
             "LOST: all records of {}. `topic elect` restarts these partitions empty.",
-            format_partitions(missing)
+            format_partitions(missing_partitions)
         );
     }
 }

@@ -1,9 +1,13 @@
 //! Who may use each session, and how many sessions each caller has.
 //!
+//! The ID of a session is the log index of the entry that opened it. A client is *restricted* if the access policy limits it to
+//! certain grants.
+//!
 //! # Sessions without an owner
 //!
 //! Below feature level 5, the log does not name the caller that opens a session. Such a session must remain usable if the access
-//! policy later restricts its caller, but another restricted client must not be able to end it. So from level 6 on:
+//! policy later restricts its caller, but another restricted client must not be able to end it. So from level 6
+//! ([`SESSION_ADOPTION`]) on:
 //!
 //! * An unrestricted caller that uses the session becomes its owner.
 //! * Any restricted client can renew it, and none can end it.
@@ -21,14 +25,14 @@ use crate::base::shared_map::SharedMap;
 /// Restricted clients leave one sixteenth of the session table free for unrestricted callers.
 const RESERVED_SLOTS_DIVISOR: usize = 16;
 
-/// What an entry may do with a session.
+/// What a log entry may do with a session.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Permission {
     Denied,
     /// The entry may only renew the session.
     RenewOnly,
-    /// The entry's caller claims the session. Its command is applied, but it must not get the responses that are cached for
-    /// others.
+    /// The entry's caller becomes the session's claimant. Its command is applied, but it must not get the responses that the
+    /// session has cached for earlier callers.
     Claim,
     Full,
 }
@@ -124,20 +128,21 @@ impl Owners {
         if self.is_ended_by_operator(session) {
             return Permission::Denied;
         }
+        // An entry that does not name its caller cannot be checked.
         let Some(caller_info) = caller_info else { return Permission::Full };
         let owner = self.owner_of(session);
         if owner.is_some() || feature_level < SESSION_ADOPTION {
             return if caller_info.may_use_session_of(owner) { Permission::Full } else { Permission::Denied };
         }
+        // The session has no owner, so the rules at the top of this file apply.
         if !caller_info.is_restricted {
             self.set_owner(session, caller_info.caller);
             return Permission::Full;
         }
-        let claimant = self.exceptions.claimant_by_session.get(&session);
         if !has_command {
             return Permission::RenewOnly;
         }
-        match claimant {
+        match self.exceptions.claimant_by_session.get(&session) {
             Some(claimant) if *claimant == caller_info.caller => Permission::Full,
             Some(_) => Permission::Denied,
             None => {

@@ -1,4 +1,7 @@
 //! The follower of a partition: it fetches from the leader, truncates divergent records, and appends new ones.
+//!
+//! `own` is the ID of the local node, and `session` is the node epoch of its process (Kafka's broker epoch). `log.durable` is
+//! the end of the durable records. Records before `log.start` are *deleted*, and can no longer be compared with the leader's.
 
 use super::io::{Answer, Batch, Effect, Fetch, Fetched};
 use super::{Replica, Role};
@@ -53,7 +56,8 @@ impl Replica {
     fn build_fetch(&self, leader_epoch: LeaderEpoch) -> Fetch {
         let fetch_offset = self.log.end;
         let last_epoch = self.epochs.of_last_record(self.log.end);
-        let has_deleted_all_records = last_epoch.is_none() && fetch_offset > Offset::new(0);
+        let is_log_empty = last_epoch.is_none();
+        let has_deleted_all_records = is_log_empty && fetch_offset > Offset::new(0);
         if has_deleted_all_records && self.may_have_diverged() {
             // Without a last epoch, the leader cannot detect a divergence. It would count all earlier records as replicated.
             return self.build_log_start_query(leader_epoch);
@@ -95,8 +99,8 @@ impl Replica {
     /// The query does not compare the logs. So uncommitted records stay for a later truncation, unless the whole log is deleted.
     pub(crate) fn handle_leader_log_start(&mut self, leader_start: Offset) {
         let deletes_whole_log = leader_start >= self.log.end;
-        let can_trim = leader_start <= self.high_watermark && !self.may_have_diverged();
-        if deletes_whole_log && !can_trim {
+        let deletes_only_committed = leader_start <= self.high_watermark && !self.may_have_diverged();
+        if deletes_whole_log && !deletes_only_committed {
             self.restart_log(leader_start);
         } else {
             self.trim(leader_start);
@@ -115,11 +119,11 @@ impl Replica {
             return false;
         }
         match fetched.answer {
-            Answer::Matches { high_watermark, start } => {
-                self.append_batches(leader_epoch, batches, high_watermark, start)
+            Answer::Matches { high_watermark, start: leader_start } => {
+                self.append_batches(leader_epoch, batches, high_watermark, leader_start)
             }
-            Answer::Diverges { epoch, end } => return self.truncate_diverged(epoch, end),
-            Answer::OutOfRange { start } => self.restart_log(start),
+            Answer::Diverges { epoch, end: leader_end } => return self.truncate_diverged(epoch, leader_end),
+            Answer::OutOfRange { start: leader_start } => self.restart_log(leader_start),
             Answer::Refused(_) => {}
         }
         true
@@ -143,7 +147,7 @@ impl Replica {
             self.log.end = batch.end();
             self.effects.push_back(Effect::Append(batch));
         }
-        // The high watermark may fall, since a new leader learns late which records are committed.
+        // The high watermark stays within the log. It may fall, since a new leader learns late which records are committed.
         self.high_watermark = high_watermark.min(self.log.end).max(self.log.start);
         self.trim(leader_start);
     }
@@ -162,6 +166,7 @@ impl Replica {
     ///
     /// In the leader's log, `diverging_epoch` ends at `leader_end`. The leader has none of the later epochs of this log.
     fn truncate_diverged(&mut self, diverging_epoch: LeaderEpoch, leader_end: Offset) -> bool {
+        // The latest epoch of this log that is not after `diverging_epoch`, and where it ends.
         let (local_epoch, local_end) = self.epochs.end_of(diverging_epoch, self.log.end);
         let divergence_offset = match local_epoch {
             Some(local_epoch) if local_epoch == diverging_epoch => local_end.min(leader_end),
@@ -172,6 +177,7 @@ impl Replica {
         };
         let new_end = divergence_offset.clamp(self.log.start, self.log.end);
         if new_end == self.log.end {
+            // A divergence that removes nothing contradicts the fetch.
             self.stats.answers_malformed += 1;
             return false;
         }

@@ -39,7 +39,9 @@ impl Client {
     /// Fails if the cluster cannot be reached or rejects the request.
     pub async fn policy(&self) -> Result<Policy, AccessError> {
         let reply = self.call(Request::policy).await?;
-        let Reply::Answer { .. } = reply else { return Err(ClientError::unexpected(&reply).into()) };
+        if !matches!(reply, Reply::Answer { .. }) {
+            return Err(ClientError::unexpected(&reply).into());
+        }
         // A node of an earlier release does not know the request, so its answer does not decode as a policy.
         Ok(reply.policy().ok_or(PolicyError::FeatureLevel)?)
     }
@@ -75,7 +77,7 @@ impl Client {
         }
         let mut has_outdated_member = false;
         while let Some(join_result) = request_tasks.join_next().await {
-            // A member that is down has seen nothing.
+            // A member whose task or request has failed counts as having seen nothing.
             let Ok(Ok(reply)) = join_result else { continue };
             if matches!(reply, Reply::Rejected(Rejection::Forbidden)) {
                 return Err(Rejection::Forbidden.into());
@@ -98,9 +100,11 @@ impl Client {
         query: AccessQuery,
     ) -> Result<(LogIndex, AccessAnswer), ClientError> {
         let reply = self.call(|| NodeRequest::Access(query.clone()).into()).await?;
-        let Reply::Answer { applied, .. } = reply else { return Err(ClientError::unexpected(&reply)) };
+        let Reply::Answer { applied: applied_index, .. } = reply else {
+            return Err(ClientError::unexpected(&reply));
+        };
         let answer = reply.decode_access_answer().ok_or_else(not_upgraded_error)?;
-        Ok((applied, answer))
+        Ok((applied_index, answer))
     }
 
     /// Restricts a client to these grants, which replace its earlier ones.
@@ -160,11 +164,14 @@ impl Client {
     ///
     /// The Raft log does not record the certificates of members, so the leader cannot check this.
     async fn check_not_used_by_member(&self, certificate: CertificateId) -> Result<(), AccessError> {
+        // A simulated transport has no TLS handshake that would show the certificate of a member.
         let Transport::Quic(connections) = &self.shared.transport else { return Ok(()) };
         for member in self.members_of_any_node().await?.members {
             let Some(address) = &member.address else { continue };
-            if let Ok(member_certificate) = timeout(MEMBER_TIMEOUT, connections.certificate_at(address)).await
-                && member_certificate == Some(certificate)
+            // A member that cannot be reached does not prevent the revocation.
+            if let Ok(Some(member_certificate)) =
+                timeout(MEMBER_TIMEOUT, connections.certificate_at(address)).await
+                && member_certificate == certificate
             {
                 return Err(PolicyError::Member(member.node).into());
             }

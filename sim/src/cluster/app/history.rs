@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::app::{Application, Call, RegisterAction, RegisterCall, Ticket};
 
-/// One call of one client. Times are in nanoseconds from the start of the run.
+/// One call of one client, with its outcome. Times are in nanoseconds from the start of the run.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Operation {
     /// Unique ID of the call.
     pub ticket: Ticket,
     /// The command or query, without its ticket.
     pub call: Call,
-    /// Time when the client first sent it.
+    /// Time when the client first sent the call.
     pub called_ns: u64,
     /// Time when the client learned the outcome; `None` while it is waiting.
     pub returned_ns: Option<u64>,
@@ -72,7 +72,7 @@ pub struct Counts {
 #[derive(Clone, Debug, Default)]
 pub struct History {
     operations: Vec<Operation>,
-    /// Index of each call in `operations`.
+    /// Index in `operations`, by the ticket of the call.
     operation_indexes: SortedMap<Ticket, usize>,
 }
 
@@ -89,7 +89,7 @@ impl History {
         });
     }
 
-    /// Records the outcome of a call.
+    /// Records the outcome of a call. Ignores an unknown ticket.
     pub fn end(&mut self, ticket: Ticket, now_ns: u64, outcome: Outcome) {
         let Some(operation_index) = self.operation_indexes.get(&ticket) else { return };
         let operation = &mut self.operations[*operation_index];
@@ -195,17 +195,21 @@ fn register_fields(register_call: RegisterCall) -> OperationFields {
     let key = register_call.key;
     match register_call.action {
         RegisterAction::Read { found } => {
-            // `found` is `None` if the read has no answer, and `Some(None)` if the key is absent. Both become null.
-            OperationFields { op: "read", key, value: Null, result: found.flatten().into() }
+            let result = match found {
+                Some(Some(value)) => value.into(),
+                // The key is absent, or the read has no answer.
+                Some(None) | None => Null,
+            };
+            OperationFields { op: "read", key, value: Null, result }
         }
         RegisterAction::Write { value } => {
             OperationFields { op: "write", key, value: value.into(), result: Null }
         }
-        RegisterAction::CompareAndSet { expected, value, stored } => OperationFields {
+        RegisterAction::CompareAndSet { expected, value, stored: has_succeeded } => OperationFields {
             op: "cas",
             key,
             value: serde_json::json!([expected, value]),
-            result: stored.into(),
+            result: has_succeeded.into(),
         },
     }
 }

@@ -1,4 +1,6 @@
 //! What happens to the damaged segment log of a stopped node: verification, quarantine, salvage and backup.
+//!
+//! Each call of [`SimFolder::attach`] stands for a new process that opens the directory.
 
 use rivven_cluster::driver::{
     Folder, ReadOnly, Salvage, SegmentStorage, Storage, StorageError, is_being_quarantined,
@@ -20,6 +22,8 @@ use crate::kit::runtime::choice::below;
 
 /// A quarantine adds a prefix to the names of a store's files. This one selects the store that is not quarantined.
 pub(super) const NO_QUARANTINE_PREFIX: &str = "";
+/// The prefix that the first quarantine of a directory adds.
+const FIRST_QUARANTINE_PREFIX: &str = "damaged.1.";
 /// The salt of any segment that is created here. Its value does not matter.
 const SALT: u64 = 0;
 
@@ -32,10 +36,11 @@ pub(super) fn open_store<F: Folder>(folder: F) -> Result<SegmentStorage<F>, Stor
 pub(super) fn run_random_tool(run: &mut Run, disk: &SimFolder, faults: &Faults) {
     let disk_copy = disk.duplicate();
     if run.rng.chance(1, 3) {
+        // The tool then has to replay all segments.
         layout::remove(&disk_copy, "checkpoint");
     }
     run.print_event(format_args!("an operator inspects {:?}", layout::file_names(&disk_copy)));
-    // The first two checks judge their errors themselves.
+    // A verification is twice as likely as each other check. The first two checks handle their errors themselves.
     let result = match run.rng.below(5) {
         0 => return check_salvage(run, &disk_copy, faults, NO_QUARANTINE_PREFIX),
         1 => return check_partial_copy(run, &disk_copy),
@@ -61,7 +66,7 @@ fn check_verification(run: &mut Run, disk_copy: SimFolder) -> Result<(), Storage
     run.history.check_recovered_state(&durable);
     let read_batches = read_logs(&mut store, &durable.logs)?;
     run.history.check_batches(&read_batches);
-    // The survey fails at any damage, so from here on no batch may be lost.
+    // `survey` verifies every segment and fails at any damage, so from here on no batch may be lost.
     let survey = store.survey()?;
     let surveyed_count: u64 = survey.sizes.values().map(|(batch_count, _bytes)| batch_count).sum();
     assert!(read_batches == run.history.live_batches(), "a verification overlooks lost records");
@@ -77,11 +82,13 @@ fn check_partial_copy(run: &mut Run, disk_copy: &SimFolder) {
         layout::remove(disk_copy, name);
     }
     let snapshot_names = layout::names_with_prefix(disk_copy, "snapshot-");
-    // Without a snapshot or a spare segment file, what remains could rightly pass for a new store.
+    // Without a snapshot, what remains could rightly pass for a new store.
     if snapshot_names.is_empty() {
         return;
     }
-    if !layout::names_with_prefix(disk_copy, "spare-").is_empty() && run.rng.chance(1, 4) {
+    // A spare segment file also shows that the store is not new, so the snapshots may then be missing too.
+    let has_spare_segment = !layout::names_with_prefix(disk_copy, "spare-").is_empty();
+    if has_spare_segment && run.rng.chance(1, 4) {
         for name in snapshot_names {
             layout::remove(disk_copy, &name);
         }
@@ -100,10 +107,10 @@ fn check_salvage(run: &mut Run, disk: &SimFolder, faults: &Faults, quarantine_pr
             // The salvage has found no log, so no segment may have intact records.
             for name in layout::names_with_prefix(disk, &format!("{quarantine_prefix}log-")) {
                 let original_name = &name[quarantine_prefix.len()..];
-                let is_damaged = faults.worst_severity >= Severity::OutlastsScrub
+                let may_be_damaged = faults.worst_severity >= Severity::OutlastsScrub
                     || faults.faults_by_file.contains_key(original_name);
                 let is_empty = layout::record_ranges(&disk.content(&name).unwrap_or_default()).is_empty();
-                assert!(is_damaged || is_empty, "a salvage finds nothing, although {name} is intact");
+                assert!(may_be_damaged || is_empty, "a salvage finds nothing, although {name} is intact");
             }
             return;
         }
@@ -139,9 +146,9 @@ pub(super) fn check_quarantine(run: &mut Run, disk: &SimFolder, faults: &Faults)
     if is_interrupted && open_store(disk.attach()).is_err_and(|error| !error.needs_correction()) {
         interrupt_quarantine(run, disk);
     }
-    // The first quarantine prefixes the names with `damaged.1.`, and a second one would use `damaged.2.`.
-    let segment_count =
-        layout::segment_names(disk).len() + layout::names_with_prefix(disk, "damaged.1.log-").len();
+    let count_quarantined_segments = || layout::names_with_prefix(disk, "damaged.1.log-").len();
+    // An interrupted quarantine may have renamed some of the segments already.
+    let segment_count = layout::segment_names(disk).len() + count_quarantined_segments();
     match open_or_quarantine(&disk.attach(), open_store) {
         Ok((_store, recovered)) => {
             assert_eq!(recovered.standing, FormationState::Damaged, "a quarantine leaves no trace")
@@ -153,15 +160,17 @@ pub(super) fn check_quarantine(run: &mut Run, disk: &SimFolder, faults: &Faults)
     }
     disk.settle();
     run.marks.add(Mark::Quarantined, 1);
-    let is_quarantined_together = layout::names_with_prefix(disk, "damaged.1.log-").len() == segment_count
+    // A second quarantine would use the prefix `damaged.2.`.
+    let is_quarantined_together = count_quarantined_segments() == segment_count
         && layout::names_with_prefix(disk, "damaged.2.").is_empty();
     assert!(is_quarantined_together, "a quarantine splits the store, so that no salvage can read it");
-    check_salvage(run, disk, faults, "damaged.1.");
+    check_salvage(run, disk, faults, FIRST_QUARANTINE_PREFIX);
 }
 
 /// Interrupts a quarantine with a power loss, and checks that a retry whose sync fails leaves the marker file as it is.
 fn interrupt_quarantine(run: &mut Run, disk: &SimFolder) {
     quarantine_store(&disk.attach()).expect("the directory is writable");
+    // Cuts the power.
     disk.cut(CrashMode::Torn, &mut run.rng);
     let had_marker = is_being_quarantined(&disk.attach());
     let mut disk_faults = disk.disk_faults();

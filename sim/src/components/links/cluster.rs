@@ -25,7 +25,7 @@ use crate::components::wire::Wire;
 
 /// The topic of the measured transfer.
 pub(in crate::components) const TOPIC: &str = "records";
-/// The topic of all other records.
+/// The topic of the traffic that competes with the transfer.
 pub(super) const NEIGHBOR_TOPIC: &str = "neighbor";
 /// The byte of which the values of records consist. Its value does not matter.
 pub(super) const FILLER_BYTE: u8 = 7;
@@ -37,7 +37,7 @@ pub(super) const FAR_NODE: u8 = 3;
 const NODE_COUNT: usize = 3;
 /// The host of the client, also on the far side.
 const FAR_CLIENT_HOST: u8 = 4;
-/// The node whose disk is full in the cases with an overloaded neighbor.
+/// The node whose disk is full in the cases that overload [`NEIGHBOR_TOPIC`].
 pub(super) const OVERLOADED_NODE: u8 = SECOND_NODE;
 /// Number of the certificate authority that issues all credentials.
 const ISSUER: usize = 0;
@@ -50,7 +50,7 @@ pub(in crate::components) struct Cluster {
     pub(super) wire: Wire,
     /// A node whose disk never has space for a batch.
     overloaded_node: Option<u8>,
-    /// Number of sockets that were opened.
+    /// Number of sockets that were opened. It also serves as the next ephemeral port.
     socket_count: u16,
     /// The running nodes, by host.
     nodes: SortedMap<u8, RaftNode>,
@@ -59,7 +59,7 @@ pub(in crate::components) struct Cluster {
 }
 
 pub(super) fn address(host: u8, port: u16) -> SocketAddr {
-    // The wire takes subnet 1 for its far side.
+    // The wire treats subnet 1 as its far side, and subnet 0 as its near side.
     let subnet = if host >= FAR_NODE { 1 } else { 0 };
     SocketAddr::new(Ipv4Addr::new(10, 0, subnet, host).into(), port)
 }
@@ -99,13 +99,13 @@ impl Cluster {
         cluster
     }
 
-    /// Opens a socket, and returns the QUIC environment that uses it. Without a port, the socket gets an unused one.
+    /// Opens a socket, and returns the QUIC environment that uses it. Without a port, it gets an ephemeral one.
     fn open_environment(&mut self, host: u8, port: Option<u16>) -> Environment {
         self.socket_count += 1;
-        let unused_port = self.socket_count;
-        let address = address(host, port.unwrap_or(unused_port));
-        let bound_address = address;
-        self.wire.environment(address, bound_address)
+        let ephemeral_port = self.socket_count;
+        let socket_address = address(host, port.unwrap_or(ephemeral_port));
+        // The socket is bound to its own address, not to a wildcard.
+        self.wire.environment(socket_address, socket_address)
     }
 
     pub(super) async fn start_node(&mut self, host: u8) {
@@ -114,13 +114,18 @@ impl Cluster {
         config.partitioning = Some(Partitioning::default());
         let node_environment = self.open_environment(host, Some(NODE_PORT));
         let client_environment = self.open_environment(host, None);
-        let (storage, mut durable) = self.disks.entry(host).or_default().open();
+        let (storage, mut durable_state) = self.disks.entry(host).or_default().open();
         // The overloaded node believes that it lacks more space than any deletion could free.
         let missing_bytes = if self.overloaded_node == Some(host) { Some(u64::MAX) } else { None };
         let disk_space = Room { missing: missing_bytes, ..Room::default() };
-        durable.logs = durable.logs.with_room(disk_space);
-        let node_parts =
-            Parts { seams: node_environment, gossip: None, storage, durable, clock: self.wire.clone() };
+        durable_state.logs = durable_state.logs.with_room(disk_space);
+        let node_parts = Parts {
+            seams: node_environment,
+            gossip: None,
+            storage,
+            durable: durable_state,
+            clock: self.wire.clone(),
+        };
         let unused_directory = PathBuf::new();
         let builder = NodeBuilder::new(
             config,
@@ -132,7 +137,7 @@ impl Cluster {
         let client_environment = Mutex::new(Some(client_environment));
         let open_socket = move |_| lock(&client_environment).take().ok_or(io::ErrorKind::AddrInUse.into());
         let operator_credentials = credentials(Caller::Operator, ISSUER);
-        let observer = ();
+        let no_observer = ();
         let node = RaftNode::start_simulated(
             builder,
             with_boxed_disk(node_parts),
@@ -140,7 +145,7 @@ impl Cluster {
             operator_credentials,
             tokio::spawn,
             KeyValue::default(),
-            observer,
+            no_observer,
         );
         self.nodes.insert(host, node.expect("a node starts"));
     }
@@ -154,7 +159,7 @@ impl Cluster {
         self.nodes.remove(&host);
     }
 
-    /// Creates the topic, whose partitions the near nodes lead. With `is_replicated`, the far node follows all of them.
+    /// Creates [`TOPIC`], whose partitions the near nodes lead. With `is_replicated`, the far node follows all of them.
     pub(super) async fn create_transfer_topic(&self, partition_count: u32, is_replicated: bool) {
         let replicas_led_by = |leader| if is_replicated { vec![leader, FAR_NODE] } else { vec![leader] };
         let replica_sets = (0..partition_count).map(leader_of).map(replicas_led_by).collect();
@@ -236,7 +241,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until each leader of the topic has sent records to a node. Returns the number of records on its disk.
+    /// Waits until each leader of [`TOPIC`] has sent records to a node. Returns the number of records on its disk.
     pub(super) async fn wait_for_all_leaders(&self, host: u8, partition_count: u32) -> u64 {
         let has_sent_records = |leader| {
             self.disks[&host]

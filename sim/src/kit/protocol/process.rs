@@ -1,4 +1,6 @@
 //! Drives the machine of each node: passes it inputs and the time on its own clock, and performs its actions.
+//!
+//! The calls of `drawing` and `draw` only render the HTML timeline. They do not affect the run.
 
 use rivven_cluster::machine::Machine;
 
@@ -38,7 +40,7 @@ impl<P: Protocol> Run<'_, P> {
             queued_events.push(event);
             return Ok(());
         }
-        // The processes of a node are numbered from 1.
+        // The processes of a node are numbered from 1. Syncs and timers of earlier processes are ignored.
         let current_process_number = node.process_count;
         match event {
             NodeEvent::Input { tag, input } => self.handle_input(node_number, Cause::Message(tag), input),
@@ -95,9 +97,11 @@ impl<P: Protocol> Run<'_, P> {
         for _ in 0..OUTPUTS_MAX {
             let Some(process) = &mut self.world.node_mut(node_number).running_process else { return Ok(()) };
             let Some(output) = process.machine.poll() else {
+                // The step is complete.
                 let protocol = &self.protocol;
                 let machine = &process.machine;
-                self.trace.draw(|picture| picture.add_state(now_ns, node_number, protocol.describe(machine)));
+                self.trace
+                    .draw(|timeline| timeline.add_state(now_ns, node_number, protocol.describe(machine)));
                 self.schedule_timer_event(node_number);
                 return self.protocol.check(&self.world);
             };
@@ -164,6 +168,7 @@ impl<P: Protocol> Run<'_, P> {
                     self.queue.push(delivery.at_ns, Event::Reply { tag, request_id, reply });
                 }
             }
+            // A mark counts that a situation was reached, for coverage.
             Action::Mark(mark) => *self.report.marks.entry(mark).or_default() += 1,
         }
     }
@@ -194,12 +199,12 @@ impl<P: Protocol> Run<'_, P> {
         let mut duration_micros = rng.between(range_micros.start, range_micros.end);
         let node = self.world.node_mut(node_number);
         if let Some(fault_index) = node.slow_sync_fault
-            && let window = &self.scenario.faults[fault_index]
-            && let Fault::SlowSync { most: delay_max_ms, .. } = window.fault
+            && let fault_window = &self.scenario.faults[fault_index]
+            && let Fault::SlowSync { most: delay_max_ms, .. } = fault_window.fault
         {
             let delay_max_micros = delay_max_ms * 1000;
-            duration_micros += self.choices.stream(Draw::Fault, window.id).below(delay_max_micros);
-            self.report.effects.record(window.id, FaultKind::SlowSync);
+            duration_micros += self.choices.stream(Draw::Fault, fault_window.id).below(delay_max_micros);
+            self.report.effects.record(fault_window.id, FaultKind::SlowSync);
         }
         // Syncs end in the order in which they began, at least 1 ns apart.
         let earliest_end_ns = node.last_sync_ends_at_ns + 1;

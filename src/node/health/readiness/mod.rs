@@ -110,7 +110,7 @@ pub(in crate::node) fn respond_to_probe(cx: &mut Context, from: NodeId, probe: P
 }
 
 impl Readiness {
-    /// Handles the answer to a probe, if the leader has sent it to this process.
+    /// Handles the leader's answer to a probe of this process, which the node ID and the boot number identify.
     pub(in crate::node) fn handle_probe_response(
         &mut self,
         cx: &Context,
@@ -132,12 +132,16 @@ impl Readiness {
         // The commit index of a busy leader keeps moving, so the earlier target stays while it can be reached in time.
         let has_pending_target =
             self.target.is_some_and(|earlier_target| cx.now < earlier_target.probed_at + lag_max(cx));
-        if !has_pending_target && let Some(commit_index) = commit_index {
-            self.target = Some(CatchUpTarget { index: commit_index, probed_at });
-            // No further probe is needed until the target is reached or missed.
-            self.next_probe_at = (probed_at + lag_max(cx)).max(self.next_probe_at);
-            self.on_applied(cx);
+        if has_pending_target {
+            return;
         }
+        let Some(commit_index) = commit_index else { return };
+        self.target = Some(CatchUpTarget { index: commit_index, probed_at });
+        // No further probe is needed until the target is reached or missed.
+        let target_deadline = probed_at + lag_max(cx);
+        self.next_probe_at = self.next_probe_at.max(target_deadline);
+        // The node may have applied the index already.
+        self.on_applied(cx);
     }
 
     /// Completes the probe whose index the node has applied.
@@ -174,7 +178,7 @@ impl Readiness {
 
     /// Returns the number of replicas that this node waits for, or `None` if it need not watch their progress.
     ///
-    /// It need not while it is inactive, or while it waits for a reassignment that is copying, which the controller watches.
+    /// It watches only while the controller lists it as active. It leaves a reassignment that is copying to the controller.
     fn awaited_replica_count(&self, cx: &Context) -> Option<usize> {
         let metadata = cx.metadata();
         if !metadata.is_active(cx.config.id) {
@@ -225,7 +229,8 @@ impl Readiness {
         if !membership.contains(own_id) {
             return Err(NotReady::NoCluster);
         }
-        if cx.own_listing().votes && !membership.is_voter(own_id) {
+        let is_meant_to_vote = cx.own_listing().votes;
+        if is_meant_to_vote && !membership.is_voter(own_id) {
             return Err(NotReady::AwaitsPromotion);
         }
         if cx.config.partitioning.is_none() {
@@ -257,9 +262,8 @@ impl Readiness {
     }
 
     pub(in crate::node) fn check_caught_up(&self, cx: &Context) -> Result<(), NotReady> {
-        if self
-            .caught_up_probe_at
-            .is_some_and(|probed_at| cx.now < probed_at + probe_interval(cx) * CAUGHT_UP_FOR_INTERVALS)
+        if let Some(probed_at) = self.caught_up_probe_at
+            && cx.now < probed_at + probe_interval(cx) * CAUGHT_UP_FOR_INTERVALS
         {
             return Ok(());
         }
@@ -311,16 +315,15 @@ fn check_replicas(cx: &Context, is_store_full: bool) -> Result<(), NotReady> {
         return Err(NotReady::Unregistered);
     }
     let is_fenced = metadata.node(own_id).is_some_and(|registration| registration.state == NodeState::Fenced);
-    match metadata.lagging_count(own_id) {
-        // A fenced node that lags nowhere has only leaderless partitions, which may be waiting for this very node.
-        0 if is_fenced && metadata.partitions_of(own_id).next().is_some() => {
-            Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::AwaitsUnfencing))
-        }
-        0 => Ok(()),
-        lagging_count => {
-            Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::OutOfSync(to_u64(lagging_count))))
-        }
+    let lagging_count = metadata.lagging_count(own_id);
+    if lagging_count > 0 {
+        return Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::OutOfSync(to_u64(lagging_count))));
     }
+    // A fenced node that lags nowhere has only leaderless partitions, which may be waiting for this very node.
+    if is_fenced && metadata.partitions_of(own_id).next().is_some() {
+        return Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::AwaitsUnfencing));
+    }
+    Ok(())
 }
 
 /// Iterates over the removed members that are still registered, if this node is the one that waits for their replicas to move.
@@ -336,7 +339,7 @@ fn removed_members_to_replace(cx: &Context) -> impl Iterator<Item = NodeId> {
     registered_nodes.filter(move |node| is_responsible && is_removed(node))
 }
 
-/// Returns whether this node takes replicas, and no member with a higher ID does.
+/// Returns whether this node is eligible for new replicas (it is not draining), and no member with a higher ID is.
 fn has_highest_eligible_id(cx: &Context, membership: &Membership) -> bool {
     let own_id = cx.config.id;
     let metadata = cx.metadata();

@@ -82,7 +82,7 @@ const GOSSIP_STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 const GOSSIP_CONNECTION_WINDOW_BYTES: u32 = 2 * GOSSIP_STREAM_WINDOW_BYTES;
 /// Maximum number of stored TLS sessions with other members.
 const TLS_SESSIONS_MAX: usize = 1024;
-/// Number of session tickets per handshake. Each one allows two members to resume once before the next handshake.
+/// Number of TLS session tickets that a gossip handshake issues. Each ticket allows one resumption.
 const TICKETS_PER_HANDSHAKE: usize = 2;
 
 /// Assumed round-trip time before it is measured. It determines how soon an unanswered first packet is repeated.
@@ -203,7 +203,7 @@ pub fn system_entropy() -> io::Result<Seed> {
     Ok(Seed::new(u64::from_le_bytes(bytes)))
 }
 
-/// The inputs of the TLS configurations, apart from the credentials.
+/// The inputs of the TLS and transport configurations, apart from the credentials.
 #[derive(Clone)]
 struct TlsSettings {
     crypto: Arc<CryptoProvider>,
@@ -236,7 +236,7 @@ pub(in crate::quic) struct Endpoint {
     pub(in crate::quic) trust: Arc<TrustStore>,
     /// Configuration for incoming connections. `None` for a client.
     acceptor: Arc<Mutex<Option<Acceptor>>>,
-    /// Number of times that the certificate was replaced. It is incremented only once the new configurations are in place.
+    /// Number of renewals that have changed the certificate. It is incremented only once the new configurations are in place.
     pub(in crate::quic) certificate_generation: Signal<u64>,
 }
 
@@ -362,8 +362,8 @@ pub(in crate::quic) fn open_with_timeouts(
         timeouts,
         renewal_count: 0,
     };
-    let reset_secret = credentials.key.secret_der();
-    let mut config = endpoint_config(reset_secret, environment.entropy);
+    let stateless_reset_secret = credentials.key.secret_der();
+    let mut config = endpoint_config(stateless_reset_secret, environment.entropy);
     if !matches!(role, EndpointRole::Gossip { .. }) {
         config.max_udp_payload_size(UDP_PAYLOAD_BYTES_MAX).expect("between 1,200 and 65,527 bytes");
     }
@@ -429,8 +429,6 @@ fn verify_credentials(
     let chain = credentials.chain.clone();
     // This fails if the private key does not belong to the certificate.
     CertifiedKey::from_der(chain, credentials.key.clone_key(), crypto).map_err(tls_error)?;
-    let verifier_error =
-        |error: rustls::server::VerifierBuilderError| CredentialsError::Tls(error.to_string());
     let now = wall_clock
         .current_time()
         .ok_or_else(|| CredentialsError::Tls("the system has no time".to_owned()))?;
@@ -441,8 +439,9 @@ fn verify_credentials(
         .map_err(CredentialsError::Tls)?;
     let identity = credentials.identity();
     if matches!(identity.caller, Caller::Node(_)) {
-        let server_verifier = WebPkiServerVerifier::builder_with_provider(root_store, Arc::clone(crypto));
-        let server_verifier = server_verifier.build().map_err(verifier_error)?;
+        let server_verifier = WebPkiServerVerifier::builder_with_provider(root_store, Arc::clone(crypto))
+            .build()
+            .map_err(|error| CredentialsError::Tls(error.to_string()))?;
         for dns_name in identity.names() {
             let server_name =
                 ServerName::try_from(dns_name).map_err(|error| CredentialsError::Tls(error.to_string()))?;
@@ -632,7 +631,8 @@ fn tls_error(error: rustls::Error) -> CredentialsError {
     CredentialsError::Tls(error.to_string())
 }
 
-/// Returns the configuration of an endpoint that takes all its randomness from `entropy`.
+/// Returns the configuration of an endpoint that takes all its randomness from `entropy`, and derives its stateless reset
+/// key from `reset_secret`.
 fn endpoint_config(reset_secret: &[u8], entropy: Seed) -> quinn::EndpointConfig {
     let mut config = quinn::EndpointConfig::new(Arc::new(ResetKey::derive(reset_secret)));
     let cid_rng = entropy.stream("quic connection ids", 0);

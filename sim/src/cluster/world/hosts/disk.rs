@@ -25,6 +25,12 @@ use crate::kit::faults::FaultKind;
 /// Longest pause of a node that syncs a write on its own thread, as [`run_dedicated`](rivven_cluster::driver::run_dedicated)
 /// documents it.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
+/// Exclusive bound of the number of steps after which a job on the state machine yields.
+const JOB_STEPS_BOUND: u64 = 100;
+/// Exclusive bound of the duration of a job on the state machine, or on a copy of its state.
+const SHORT_JOB_MICROS_BOUND: u64 = 2000;
+/// Exclusive bound of the duration of any other job.
+const LONG_JOB_MILLIS_BOUND: u64 = 2000;
 
 /// The disk of one process.
 pub(crate) struct SimDisk {
@@ -32,6 +38,7 @@ pub(crate) struct SimDisk {
     pub(super) host: u64,
     /// ID of the node on that host, by which the checkers know it.
     pub(super) node: u64,
+    /// The stores of the host, which outlive the process.
     pub(super) disk: Arc<Mutex<NodeDisk>>,
     /// Pauses the tasks of the process while an idle node writes on its own thread. `None` without a dedicated runtime.
     pub(super) dedicated_runtime_gate: Option<PauseGate>,
@@ -71,7 +78,7 @@ impl SimDisk {
         Duration::from_micros(micros)
     }
 
-    /// Runs an operation on the disk, and records whether a fault has misdirected it.
+    /// Runs an operation on the disk, and records whether a fault has misdirected a write to a wrong offset.
     fn with_disk<T>(&self, operation: impl FnOnce(&mut NodeDisk) -> T) -> T {
         let mut disk = lock(&self.disk);
         let was_misdirection_armed = disk.disk_faults().misdirects_by.is_some();
@@ -127,35 +134,37 @@ impl Disk for SimDisk {
 
     /// Builds a snapshot from the frozen state.
     fn build(&mut self, frozen_state: Frozen) {
-        self.complete_later(Completion::Built(frozen_state.write()));
+        let snapshot_bytes = frozen_state.write();
+        self.complete_later(Completion::Built(snapshot_bytes));
         lock(&self.disk).database.settle();
     }
 
     fn run(&mut self, job: BackgroundJob) -> PendingInput {
-        // A job on the state machine or on a copy of its state runs at once, and only its result is delayed: the observer
-        // waits for the state machine after each step of the node, on this same thread.
+        // A job on the state machine or on a copy of its state runs at once, and only its result is delayed. Otherwise the
+        // node's `Observer`, which waits for the state machine after each step on this same thread, would block.
         if job.uses_state_machine() || job.uses_copy() {
-            let step_count_max = self.rng.between(1, 100);
+            let step_count_max = self.rng.between(1, JOB_STEPS_BOUND);
             let mut step_count = 0;
             let result = job.run_while(|| {
                 step_count += 1;
                 step_count < step_count_max
             });
-            let duration = Duration::from_micros(self.rng.below(2000));
+            let duration = Duration::from_micros(self.rng.below(SHORT_JOB_MICROS_BOUND));
             lock(&self.disk).database.settle();
             return Box::pin(async move {
                 sleep(duration).await;
                 result
             });
         }
-        // Any other job runs after its delay, which may be seconds.
-        let duration = Duration::from_millis(self.rng.below(2000));
+        // Any other job runs after its delay.
+        let duration = Duration::from_millis(self.rng.below(LONG_JOB_MILLIS_BOUND));
         Box::pin(async move {
             sleep(duration).await;
             job.run()
         })
     }
 
+    /// Runs a scrub or a repair, without a delay.
     fn upkeep(&mut self, task: Upkeep) -> PendingUpkeep {
         let result = self.with_disk(|disk| {
             if disk.has_failed() {
@@ -166,6 +175,7 @@ impl Disk for SimDisk {
         Box::pin(core::future::ready(result))
     }
 
+    /// Returns whether a full disk has free space again.
     fn regains_room(&mut self) -> bool {
         self.with_disk(NodeDisk::regains_room)
     }
@@ -180,6 +190,7 @@ impl Disk for SimDisk {
         });
     }
 
+    /// Waits for the operation that is due first. A write or a snapshot becomes durable only now.
     async fn completed(&mut self) -> Completion {
         let earliest_index = (0..self.pending.len()).min_by_key(|index| self.pending[*index].due);
         // Without a pending operation, this never completes.

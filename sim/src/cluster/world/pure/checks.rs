@@ -12,7 +12,7 @@ use crate::reachable;
 /// Time after which the state of a node is checked although it had no output, in nanoseconds.
 const CHECK_INTERVAL: u64 = 100 * MILLISECOND;
 
-/// Checks whether an output shows the metadata, or the state of a partition.
+/// Returns whether an output reveals the metadata, or the state of a partition.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all others concern the whole node")]
 pub(super) fn concerns_partitions(output: &Output) -> bool {
     match output {
@@ -53,15 +53,15 @@ impl<A: Application> World<A> {
     /// Adds the present state of a node to the HTML timeline.
     pub(super) fn record_timeline_state(&mut self, host_number: u64) {
         if let Some(running_node) = self.hosts[index_of(host_number)].node() {
-            self.trace.draw(|picture| {
-                picture.add_node_view(self.now, host_number, NodeView::from_node(running_node))
+            self.trace.draw(|timeline| {
+                timeline.add_node_view(self.now, host_number, NodeView::from_node(running_node))
             });
         }
     }
 
     /// Checks the state of a node after a step.
     ///
-    /// Peers and clients see only outputs. So the state after a step without one is checked together with the next steps.
+    /// Peers and clients see only outputs. So after a step without outputs, most checks wait for a later step.
     pub(super) fn check_step(&mut self, host_number: u64, output_count: u64) {
         let node_id = self.roster.id(host_number);
         let host = &self.hosts[index_of(host_number)];
@@ -69,9 +69,9 @@ impl<A: Application> World<A> {
         self.checkers.on_step(node_id, process.soft_state(), process.indexes());
         // A process that runs an earlier release of the library has no `node()` to inspect.
         if let Some(running_node) = process.node() {
-            // The recording wrapper of the state machine reports a rule that was broken in this step.
-            if let Some(description) = running_node.state_machine().end_step() {
-                self.checkers.record_violation(Rule::Divergence, format!("node {node_id} {description}"));
+            // The state machine is wrapped in `Recorded`, which watches how the node calls it.
+            if let Some(violation) = running_node.state_machine().end_step() {
+                self.checkers.record_violation(Rule::Divergence, format!("node {node_id} {violation}"));
             }
             if let Some(location) = running_node.state_machine().blocking_call_location() {
                 self.checkers.record_violation(
@@ -95,8 +95,8 @@ impl<A: Application> World<A> {
         let has_many_partitions = self.scenario.shape.has_many_partitions();
         let host = &mut self.hosts[index_of(host_number)];
         let interval = if has_many_partitions { SECOND } else { CHECK_INTERVAL };
-        let is_new_second = self.now / SECOND != host.checked_at / SECOND;
-        let is_new_interval = self.now / interval != host.checked_at / interval;
+        let is_first_check_in_second = self.now / SECOND != host.checked_at / SECOND;
+        let is_first_check_in_interval = self.now / interval != host.checked_at / interval;
         host.checked_at = self.now;
         let are_partitions_overdue = self.now >= host.partitions_checked_at + interval;
         let should_check_partitions =
@@ -115,9 +115,10 @@ impl<A: Application> World<A> {
             }
         }
         self.trace
-            .draw(|picture| add_to_timeline(picture, &self.app, self.now, host_number, &executed_commands));
+            .draw(|timeline| add_to_timeline(timeline, &self.app, self.now, host_number, &executed_commands));
         let has_several_releases = self.app.releases() > 1;
-        if has_several_releases && executed_commands.iter().any(|executed| executed.version > 1) {
+        let has_raised_version = |executed: &Executed| executed.version > 1;
+        if has_several_releases && executed_commands.iter().any(has_raised_version) {
             reachable!(self.coverage, VersionRaised);
         }
         self.checkers.on_sessions_ended(node_id, &process.take_ended_sessions());
@@ -125,7 +126,7 @@ impl<A: Application> World<A> {
         if let Some(soft_state) = process.soft_state()
             && process.has_committed_in_its_term()
         {
-            // The term of such a leader is its fencing token.
+            // A leader that has committed in its term uses that term as its fencing token.
             self.checkers.check_token(node_id, soft_state.term);
         }
         let Some(running_node) = process.node() else {
@@ -149,10 +150,10 @@ impl<A: Application> World<A> {
         } else {
             self.checkers.record_deletions(node_id, running_node.replicas());
         }
-        if is_new_second && self.has_state_on_disk {
+        if is_first_check_in_second && self.has_state_on_disk {
             self.checkers.check_journal_size(node_id, running_node);
         }
-        if is_new_interval || running_node.halted().is_some() {
+        if is_first_check_in_interval || running_node.halted().is_some() {
             self.checkers.check_readiness(node_id, running_node);
         }
     }

@@ -1,6 +1,6 @@
 //! The network of the pure world: delivers, delays or drops each message, and connects the nodes.
 //!
-//! `node` is the number of a host. It differs from the node ID, which the roster has, once a new node has joined on that host.
+//! Paths and events address hosts by number. That number differs from the node ID once a new node has joined on the host.
 
 use core::ops::Range;
 
@@ -32,8 +32,9 @@ impl<A: Application> World<A> {
     /// Sends a message. Returns the ID of the receiver if the sender is to learn that it is unreachable.
     pub(super) fn send_message(&mut self, sender_host: u64, to: &Peer, message: Message) -> Option<u64> {
         // Followers request records again, and a full queue for records does not mean that the peer is unreachable.
-        let reports_unreachable = message.lane() != Lane::Records;
+        let should_report_failure = message.lane() != Lane::Records;
         let sender_id = self.configured_id(sender_host);
+        // The lineage is the cluster ID and the generation.
         let lineage = self.host(sender_host).node().and_then(|running_node| running_node.lineage());
         let route = self.host(sender_host).process.as_ref().and_then(|process| process.route(to));
         let is_accepted = if let Some(Route { host: dialed_host, node_id: receiver_id }) = route {
@@ -50,7 +51,7 @@ impl<A: Application> World<A> {
             false
         };
         match to {
-            Peer::Node(receiver_id) if reports_unreachable && !is_accepted => Some(receiver_id.value()),
+            Peer::Node(receiver_id) if should_report_failure && !is_accepted => Some(receiver_id.value()),
             Peer::Node(_) | Peer::Address(_) => None,
         }
     }
@@ -97,7 +98,7 @@ impl<A: Application> World<A> {
         true
     }
 
-    /// Sends the next messages that wait for a link.
+    /// Sends the waiting messages that fit into the next time slot of a link.
     pub(super) fn on_link_free(&mut self, path: Path) {
         let slot = self.links.entry(path).or_default().fill_slot(self.now);
         for Departure { at, message } in slot.departures {
@@ -179,8 +180,7 @@ impl<A: Application> World<A> {
         self.queue.push(arrives_at, Event::Message { envelope, to, message });
     }
 
-    /// Returns the arrival time of a packet of a stream, or `None` if it is lost. It is neither damaged nor repeated, since
-    /// QUIC prevents that.
+    /// Returns the arrival time of a packet of a stream, or `None` if it is lost. QUIC hides damage and duplication.
     pub(super) fn arrival_time(
         &mut self,
         Path { from, to }: Path,
@@ -206,6 +206,7 @@ impl<A: Application> World<A> {
             .active()
             .iter()
             .any(|window| matches!(window.fault, Fault::MtuBlackHole { .. }));
+        // Without such a fault, the length is ignored.
         let length = if needs_length { length() } else { 0 };
         let from = Host(from);
         let to = Host(to);
@@ -230,8 +231,8 @@ impl<A: Application> World<A> {
             }
             return;
         }
-        // As the QUIC server does, tell the receiver the lineage (cluster ID and generation) of the sender whenever it differs
-        // from that of the previous message. Earlier releases do not get this input.
+        // As the QUIC server does, tell the receiver the lineage of the sender whenever it differs from that of the previous
+        // message. A process of an earlier release, which has no `node()`, does not get this input.
         if let Some(process) = &mut self.host(receiving_host).process
             && process.node().is_some()
             && process.announced_lineage != lineage
@@ -246,8 +247,8 @@ impl<A: Application> World<A> {
     /// Otherwise it retries later.
     pub(super) fn dial(&mut self, host_number: u64, process_number: u64, address: Address) {
         let Some(process) = &self.host(host_number).process else { return };
-        let has_hung_up = !process.dialed_addresses.contains(&address);
-        if has_hung_up {
+        let is_still_dialing = process.dialed_addresses.contains(&address);
+        if !is_still_dialing {
             return;
         }
         let reached_host = self.dialed_host(host_number, address.node);
@@ -257,7 +258,7 @@ impl<A: Application> World<A> {
         let is_listening = reached_host.is_some()
             && self.host(peer_host).process.is_some()
             && !self.host(peer_host).is_paused;
-        // The packets of a handshake fit every path.
+        // The packets of a handshake fit the MTU of every path.
         let handshake_length = || 0;
         let works_both_ways = self
             .arrival_time(Path { from: host_number, to: peer_host }, now, handshake_length)
@@ -301,6 +302,7 @@ impl<A: Application> World<A> {
         }
     }
 
+    /// Tells a node that its connection to a peer is lost, and schedules a redial.
     pub(super) fn on_connection_lost(&mut self, host_number: u64, process_number: u64, address: Address) {
         let peer_host = address.node;
         if self.host(peer_host).process.is_some() && self.names.resolves(address) {
