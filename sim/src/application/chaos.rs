@@ -144,7 +144,7 @@ impl Chaos {
                 context.journal.with_plan(|plan| generator.shorten_at_takeover(plan_time, &targets, plan));
             if let Some(ShortenedFault { window_ids, ends_at }) = shortened {
                 let remaining_ms = ends_at - plan_time;
-                schedule.end_faults(now + remaining_ms, |window| window_ids.contains(&window.id));
+                schedule.end_faults(now + remaining_ms, |fault| window_ids.contains(&fault.id));
             }
             let new_faults = context.journal.with_plan(|plan| {
                 let first_new_index = plan.faults.len();
@@ -158,7 +158,7 @@ impl Chaos {
     /// Ends a period and its faults.
     pub(super) fn end_period(&mut self, period_id: u64, schedule: &mut Schedule) {
         for period in self.active_periods.extract_if(.., |period| period.id == period_id) {
-            schedule.end_faults(self.context.journal.now(), |window| period.fault_ids.contains(&window.id));
+            schedule.end_faults(self.context.journal.now(), |fault| period.fault_ids.contains(&fault.id));
         }
         if self.active_periods.is_empty() {
             // Restore the default limit of the history.
@@ -171,13 +171,13 @@ impl Chaos {
 impl Period {
     /// Schedules those of the faults that begin in this period.
     fn schedule_faults(&mut self, faults: &[Window], schedule: &mut Schedule) {
-        for window in faults.iter().filter(|window| self.plan_range.contains(&window.begins)) {
+        for fault in faults.iter().filter(|fault| self.plan_range.contains(&fault.begins)) {
             schedule.add(Window {
-                begins: self.to_run_time(window.begins),
-                ends: self.to_run_time(window.ends),
-                ..window.clone()
+                begins: self.to_run_time(fault.begins),
+                ends: self.to_run_time(fault.ends),
+                ..fault.clone()
             });
-            self.fault_ids.insert(window.id);
+            self.fault_ids.insert(fault.id);
         }
     }
 

@@ -136,9 +136,9 @@ struct Attempt {
 
 impl PendingRequest {
     /// Returns whether the client still acts on the outcome of this attempt.
-    fn accepts_outcome_of(&self, attempt: u64, completes_request: bool) -> bool {
-        let completes_late = completes_request && self.silent_attempts.contains(&attempt);
-        self.awaited_attempt == Some(attempt) || completes_late
+    fn accepts_outcome_of(&self, attempt_number: u64, completes_request: bool) -> bool {
+        let completes_late = completes_request && self.silent_attempts.contains(&attempt_number);
+        self.awaited_attempt == Some(attempt_number) || completes_late
     }
 
     /// Returns whether the client may retry at once: it was redirected to another node, or it takes a new sequence number.
@@ -329,9 +329,9 @@ impl World {
     fn record_silent_attempts(&mut self) {
         for pending in self.pending_requests.values_mut() {
             if pending.silent_at.is_some_and(|at| at <= self.now)
-                && let Some(attempt) = pending.awaited_attempt.take()
+                && let Some(attempt_number) = pending.awaited_attempt.take()
             {
-                pending.silent_attempts.push(attempt);
+                pending.silent_attempts.push(attempt_number);
                 pending.may_be_applied = true;
                 pending.backoff_started_at = Some(self.now);
                 pending.retry_deadline = Some(self.now + BACKOFF_MAX);
@@ -394,9 +394,12 @@ impl World {
         {
             assert!(command.len() < OVERSIZED_COMMAND_BYTES, "command {id} is too large to be sent");
             // A retry must use the same sequence number, and no other command may use it.
-            let previous_id = self.request_ids_by_sequence.insert((ticket.session, ticket.number), id);
-            match previous_id {
-                Some(previous_id) => assert_eq!(previous_id, id, "two commands share {ticket:?}"),
+            let previous_request_id =
+                self.request_ids_by_sequence.insert((ticket.session, ticket.number), id);
+            match previous_request_id {
+                Some(previous_request_id) => {
+                    assert_eq!(previous_request_id, id, "two commands share {ticket:?}")
+                }
                 None => assert!(!pending.may_be_applied, "command {id} may be applied under two numbers"),
             }
             self.marks.add_if(Mark::Retried, pending.may_be_applied);

@@ -73,7 +73,7 @@ fn transfer_by_chains(
     node: u32,
 ) {
     while quotas.is_overloaded(node) {
-        let expand = |search: &mut PathSearch<'_>, from: u32| {
+        let visit_neighbors = |search: &mut PathSearch<'_>, from: u32| {
             for &row_index in &rows_by_leader[to_usize(from)] {
                 for to in leader_candidates(table, row_index) {
                     search.reach(Step::Move { row_index, from, to });
@@ -83,7 +83,7 @@ fn transfer_by_chains(
                 }
             }
         };
-        let Some(path) = PathSearch::starting_at(quotas, node).run(expand) else { return };
+        let Some(path) = PathSearch::starting_at(quotas, node).run(visit_neighbors) else { return };
         for step in path.steps_from_end() {
             let Step::Move { row_index, from, to } = step else { continue };
             make_leader(table, row_index, to);

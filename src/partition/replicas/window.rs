@@ -166,8 +166,8 @@ impl Windows {
     /// Takes the next queued partition whose follower has room in its window. Returns the follower and the partition.
     pub(super) fn pop_admitted(&mut self) -> Option<(NodeId, PartitionId)> {
         while let Some(follower) = self.unblocked_followers.first().copied() {
-            let has_capacity = self.followers.get(&follower).is_some_and(|state| self.free_bytes(state) > 0);
-            if has_capacity
+            let has_room = self.followers.get(&follower).is_some_and(|state| self.free_bytes(state) > 0);
+            if has_room
                 && let Some(state) = self.followers.get_mut(&follower)
                 && let Some(partition) = state.waiting_partitions.pop()
             {

@@ -173,20 +173,20 @@ impl Small {
                 swim.introduce(peer_record);
             }
         }
-        let mut small = Small {
+        let mut cluster = Small {
             hosts: hosts.into_iter().map(Shared::new).collect(),
             in_flight: Vec::new(),
             remaining_budget: budget,
         };
         // The first member begins cut off from the others. Its timers in this phase have a budget of their own.
-        small.remaining_budget.timers = budget.lost;
+        cluster.remaining_budget.timers = budget.lost;
         for _ in 0..budget.lost {
             let first_member = 0;
-            small.handle_event(&Event::Timer(first_member));
-            small.in_flight.clear();
+            cluster.handle_event(&Event::Timer(first_member));
+            cluster.in_flight.clear();
         }
-        small.remaining_budget.timers = budget.timers;
-        small
+        cluster.remaining_budget.timers = budget.timers;
+        cluster
     }
 
     /// Passes an input or a timeout to a member, sends its outputs, and checks how its table changed.

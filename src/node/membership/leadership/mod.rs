@@ -288,15 +288,15 @@ impl Part for Leadership {
 
     /// Begins or ends a probation, and reports the fitness to a new leader at once.
     fn handle_soft_state_change(&mut self, cx: &mut Context, soft_state: SoftState) {
-        let is_contending = matches!(soft_state.role, Role::Leader | Role::Candidate);
-        let has_lost = self.is_contending && !is_contending;
+        let is_leader_or_candidate = matches!(soft_state.role, Role::Leader | Role::Candidate);
+        let has_lost = self.is_contending && !is_leader_or_candidate;
         let is_on_probation = cx.now < self.probation.until;
         if soft_state.role == Role::Leader {
             self.probation.end(cx.now);
         } else if has_lost && !is_on_probation {
             self.probation.begin(cx);
         }
-        self.is_contending = is_contending;
+        self.is_contending = is_leader_or_candidate;
         self.outranked_reviews_by_rival.clear();
         self.transfer_attempts = 0;
         if soft_state.leader.is_some() {

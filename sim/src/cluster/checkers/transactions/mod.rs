@@ -132,12 +132,12 @@ impl Transactions {
             .count()
     }
 
-    /// Checks all answers. The checker has read the log up to `last_read_index`, and some state machine has applied it
+    /// Checks all answers. The checker has read the log up to `last_replayed_index`, and some state machine has applied it
     /// up to `applied_index`.
-    pub fn check(&self, last_read_index: LogIndex, applied_index: LogIndex) -> Verdict {
-        self.check_machine_answers(last_read_index)?;
-        self.check_all_executed(last_read_index.min(applied_index))?;
-        self.check_client_answers(last_read_index)?;
+    pub fn check(&self, last_replayed_index: LogIndex, applied_index: LogIndex) -> Verdict {
+        self.check_machine_answers(last_replayed_index)?;
+        self.check_all_executed(last_replayed_index.min(applied_index))?;
+        self.check_client_answers(last_replayed_index)?;
         if let Some(indexes) = self.account_transaction_indexes.values().find(|indexes| indexes.len() > 1) {
             return broken(
                 Rule::Transactions,
@@ -147,8 +147,8 @@ impl Transactions {
         Ok(())
     }
 
-    fn check_machine_answers(&self, last_read_index: LogIndex) -> Verdict {
-        for (index, encoded_answer) in self.machine_answers.range(..=last_read_index) {
+    fn check_machine_answers(&self, last_replayed_index: LogIndex) -> Verdict {
+        for (index, encoded_answer) in self.machine_answers.range(..=last_replayed_index) {
             // `None` if the answer is neither a result nor a refusal of a transaction.
             let actual = decode_answer::<Transacted>(encoded_answer).ok();
             let expected = self.model_answers.get(index);
@@ -183,8 +183,9 @@ impl Transactions {
         Ok(())
     }
 
-    fn check_client_answers(&self, last_read_index: LogIndex) -> Verdict {
-        for transacted in self.client_answers.iter().filter(|transacted| transacted.at <= last_read_index) {
+    fn check_client_answers(&self, last_replayed_index: LogIndex) -> Verdict {
+        for transacted in self.client_answers.iter().filter(|transacted| transacted.at <= last_replayed_index)
+        {
             let expected = self.model_answers.get(&transacted.at);
             let is_correct = matches!(expected, Some(Ok(expected)) if matches_model(transacted, expected));
             if !is_correct {

@@ -119,9 +119,9 @@ fn replaced_members(cx: &Context, joiner: &JoiningNode) -> BTreeSet<NodeId> {
     let Some(membership) = cx.membership() else { return BTreeSet::new() };
     let enrollment = cx.cluster_state.enrollment();
     let members_and_suspended = || membership.members().chain(membership.suspended().keys().copied());
-    let with_predecessors = |node: NodeId| enrollment.predecessors(node).chain([node]);
+    let node_and_predecessors = |node: NodeId| enrollment.predecessors(node).chain([node]);
     let requested_members: BTreeSet<NodeId> = match requested_predecessor(cx, joiner) {
-        Some(predecessor) => with_predecessors(predecessor).collect(),
+        Some(predecessor) => node_and_predecessors(predecessor).collect(),
         None => BTreeSet::new(),
     };
     // An earlier joiner at the same address passes its predecessors on to this one.
@@ -146,7 +146,7 @@ fn replaced_members(cx: &Context, joiner: &JoiningNode) -> BTreeSet<NodeId> {
         return replaced_ids;
     }
     // The joiner keeps the predecessors that its admission records.
-    let is_recorded = |member: &NodeId| with_predecessors(joiner_id).any(|recorded| recorded == *member);
+    let is_recorded = |member: &NodeId| node_and_predecessors(joiner_id).any(|recorded| recorded == *member);
     members_and_suspended().filter(is_recorded).collect()
 }
 
@@ -307,7 +307,7 @@ fn completed_joiner(
 ) -> Option<NodeId> {
     let enrollment = cx.cluster_state.enrollment();
     enrollment.admissions.keys().copied().find(|&joiner_id| {
-        let is_settled = |predecessor: NodeId| {
+        let has_returned_or_handed_over = |predecessor: NodeId| {
             if membership.is_member_or_suspended(predecessor) {
                 continuously_active_members.contains(&predecessor)
             } else {
@@ -315,7 +315,7 @@ fn completed_joiner(
             }
         };
         let has_joined = membership.has_known(joiner_id);
-        has_joined && enrollment.predecessors(joiner_id).all(is_settled)
+        has_joined && enrollment.predecessors(joiner_id).all(has_returned_or_handed_over)
     })
 }
 
