@@ -16,8 +16,8 @@ use crate::node::{Caller, Input, Rejection, Reply, Request};
 
 /// Capacity of a queue to the node's task. Sending waits while it is full.
 const INBOX_CAPACITY: usize = 1024;
-/// Maximum number of callers that wait for a slot in the queue. The rest wait for a permit first, which bounds the
-/// number of waiting requests that a peer's message has to queue behind, if both use the inbox.
+/// Maximum number of callers that wait for a slot in the inbox. The rest wait for a permit first. This bounds the number of
+/// requests that a peer's message has to wait behind, if such messages have no separate queue.
 const WAITING_CALLERS_MAX: usize = 256;
 
 /// A callback that receives the reply to one request. It runs on the node's task, so it must not block.
@@ -54,7 +54,7 @@ pub struct Handle {
     #[cfg(feature = "quic-base")]
     announced_lineage: Arc<Mutex<Option<crate::node::Lineage>>>,
     audit: Arc<AuditLog>,
-    /// The certificates of the connected callers.
+    /// When the certificates of the connected callers expire.
     #[cfg(feature = "quic-base")]
     pub(crate) expiries: super::expiries::Expiries,
 }
@@ -121,7 +121,8 @@ impl Handle {
     ///
     /// The driver calls `reply_to` with the reply. If the node stops first, `reply_to` is dropped without being called.
     pub async fn submit(&self, from: Caller, request: Request, reply_to: ReplyTo) {
-        self.submit_as(from.into(), None, request, reply_to).await;
+        let address = None;
+        self.submit_as(Sender::from(from), address, request, reply_to).await;
     }
 
     /// Like [`submit`](Handle::submit), with the name and the certificate of the sender, and its address for the audit log.
@@ -165,6 +166,7 @@ impl Handle {
     ) -> Option<Inbound> {
         let mut audited_request = source.begin_audit(&request);
         if let Some((lookup_request, topic_names)) = audited_request.prepare_topic_lookup(&request) {
+            // The audit log shows the names of topics, and the request has only their IDs.
             let store_names: ReplyTo = Box::new(move |reply| topic_names.on_reply(&reply));
             // The lookup is the driver's own request, so it is neither audited nor sent under the caller's name.
             self.enqueue(&Sender::from(Caller::Operator), lookup_request, store_names).await;
@@ -236,9 +238,10 @@ impl Handle {
 /// Rejects a proposal or a request to partitions that the node will never handle, so that its caller knows that it had no
 /// effect. Anything else is dropped.
 pub(super) fn reject_unhandled(inbound: Inbound) {
-    if let Inbound::Request { request, reply_to, .. } = inbound
-        && (matches!(request, Request::Propose(_)) || request.is_of_records())
-    {
+    let Inbound::Request { request, reply_to, .. } = inbound else { return };
+    let is_proposal = matches!(request, Request::Propose(_));
+    let is_partition_request = request.is_of_records();
+    if is_proposal || is_partition_request {
         reply_to(Reply::Rejected(Rejection::Halted));
     }
 }

@@ -1,7 +1,8 @@
 //! The directory of a [`Stored`] state machine, whose state is in a database on disk.
 //!
 //! The node accesses it through the trait [`Directory`], which this module implements for any [`Folder`] (a file system
-//! directory, real or simulated). A real one is opened with [`SystemFolder::of_others`], which neither creates nor locks it.
+//! directory, real or simulated). A real one belongs to the database engine, so it is opened with [`SystemFolder::of_others`],
+//! which neither creates nor locks it.
 
 use std::io;
 use std::path::Path;
@@ -23,8 +24,8 @@ impl Stored {
 
     /// Prepares a [directory](Stored::directory) for a start. Call it before you open the engine.
     ///
-    /// - It deletes the ballast file `state.reserve` if the free space is less than the size of that file, because the database
-    ///   engine may have to write in order to recover from a crash.
+    /// - It deletes the ballast file `state.reserve`, which only holds disk space in reserve, if the free space is less than the
+    ///   size of that file. The database engine may have to write in order to recover from a crash.
     /// - On Linux, it syncs the files and evicts them from the page cache. After a failed sync, the cache can have pages that
     ///   will never reach the disk, and an engine that builds on them corrupts its database.
     ///
@@ -108,7 +109,7 @@ impl<F: Folder> Directory for FolderDirectory<F> {
 
     fn length(&self, name: &str) -> io::Result<Option<u64>> {
         self.with_path_in_error(name, |folder| {
-            // A missing directory must be an error. Opening the file could not tell it from a missing file.
+            // Unlike `open`, `list` tells a missing directory, which must be an error, from a missing file.
             let exists = folder.list()?.iter().any(|listed_name| listed_name == name);
             if !exists {
                 return Ok(None);

@@ -13,7 +13,8 @@
 //! Failures (Suspect, Dead, Left) have priority, because a suspicion that reaches the suspect one period earlier can
 //! prevent a false positive. Within a class, the update with the fewest transmissions goes first, then the newest.
 //! After `λ · ceil(log10(n + 1))` transmissions, an update has reached all members with high probability and leaves the
-//! queue. Any remaining members learn it through [anti-entropy](super::sync).
+//! queue. Here n is the number of members, and λ the retransmit multiplier. Any remaining members learn the update through
+//! [anti-entropy](super::sync).
 
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +28,7 @@ const FAILURE_CLASS: usize = 0;
 const ALIVE_CLASS: usize = 1;
 const CLASS_COUNT: usize = 2;
 
-/// Number of lists per class, which is one for each bit of a `u64`. It limits the transmissions of an update.
+/// Number of lists per class: one for each bit of a mask in `non_empty_lists`. It limits the transmissions of an update.
 const LISTS_PER_CLASS: usize = 64;
 /// Number of updates that may be skipped because they do not fit, before a datagram counts as full.
 const SKIPPED_MAX: usize = 4;
@@ -85,6 +86,7 @@ struct Link {
     list: u8,
 }
 
+/// A value that no packed [`ListId`] has.
 const NOT_QUEUED: u8 = u8::MAX;
 
 impl Link {
@@ -131,7 +133,8 @@ impl BroadcastQueue {
         let Some(list_id) = self.list_of(member) else { return };
         self.unlink(member);
         let transmissions = list_id.transmissions + 1;
-        if transmissions < usize::from(transmissions_max).min(LISTS_PER_CLASS) {
+        let must_send_again = transmissions < usize::from(transmissions_max).min(LISTS_PER_CLASS);
+        if must_send_again {
             self.link(member, ListId { transmissions, ..list_id }, ListEnd::Back);
         }
         self.free_links_if_empty();
@@ -175,6 +178,7 @@ impl BroadcastQueue {
     pub(super) fn assert_invariants(&self, table: &Table) {
         let mut queued = Vec::new();
         let is_in_table = |member| table.find(table.entry(member).id()) == Some(member);
+        // This walks all lists, and collects the members that are in the table.
         self.select_updates(&mut queued, is_in_table);
         assert_eq!(queued.len(), self.length, "each piece of news is about a member");
     }

@@ -32,11 +32,11 @@ pub(super) enum FaultSource {
 pub(super) struct Chaos {
     context: Arc<Context>,
     fault_source: FaultSource,
-    /// Limit of the time with random faults in one run, in milliseconds.
+    /// Limit of the time with random faults in one run, in milliseconds. No period is longer.
     fault_time_max_ms: u64,
     /// Plan time at which the next period begins.
     next_period_begins_at: u64,
-    /// Periods are numbered from 1.
+    /// ID of the period that began last, or 0 before the first.
     last_period_id: u64,
     active_periods: Vec<Period>,
 }
@@ -110,12 +110,15 @@ impl Chaos {
         }
         let history_knob = history_limit.map(|change_count| (Knob::HistoryChanges, change_count));
         lock(limits).change(Knobs::from_iter(history_knob));
+        // Retransmissions back off only during random faults.
         self.context.messages.set_backoff_enabled(true);
         self.active_periods.push(period);
         self.last_period_id
     }
 
     /// Draws and schedules the faults that begin at the run time `now`, and shortens those that a takeover ends.
+    ///
+    /// In a *takeover*, a host that was idle becomes busy while the host that did the work has a long fault.
     pub(super) fn generate_due_faults(&mut self, now: u64, schedule: &mut Schedule) {
         let context = &self.context;
         for period in &mut self.active_periods {
@@ -142,9 +145,9 @@ impl Chaos {
             };
             let shortened =
                 context.journal.with_plan(|plan| generator.shorten_at_takeover(plan_time, &targets, plan));
-            if let Some(ShortenedFault { window_ids, ends_at }) = shortened {
+            if let Some(ShortenedFault { window_ids: shortened_ids, ends_at }) = shortened {
                 let remaining_ms = ends_at - plan_time;
-                schedule.end_faults(now + remaining_ms, |fault| window_ids.contains(&fault.id));
+                schedule.end_faults(now + remaining_ms, |fault| shortened_ids.contains(&fault.id));
             }
             let new_faults = context.journal.with_plan(|plan| {
                 let first_new_index = plan.faults.len();

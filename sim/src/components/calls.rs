@@ -90,7 +90,7 @@ struct World {
     pending_requests: SortedMap<u64, PendingRequest>,
     /// The attempts that can still get an outcome, even if their requests have completed.
     attempts_in_flight: Vec<Attempt>,
-    /// The ID of the request that has used each sequence number of each session.
+    /// The ID of the request that has used each `(session, sequence number)`.
     request_ids_by_sequence: SortedMap<(LogIndex, u64), u64>,
 }
 
@@ -141,7 +141,8 @@ impl PendingRequest {
         self.awaited_attempt == Some(attempt_number) || completes_late
     }
 
-    /// Returns whether the client may retry at once: it was redirected to another node, or it takes a new sequence number.
+    /// Returns whether the client may retry at once: after a redirect to another node, or after `Expired`, which gives the
+    /// command a new sequence number.
     fn may_skip_backoff(&self, outcome: &Result<Reply, Failure>) -> bool {
         if let Ok(Reply::Rejected(Rejection::NotLeader { address, .. })) = outcome {
             return *address != self.last_destination;
@@ -190,6 +191,7 @@ impl World {
         } else {
             self.newest_session
         };
+        // `Ask` sends a request outside a session, and `Execute` a command in a session.
         let ask = |request| ClientInput::Ask { id, request, until: deadline };
         let execute = |command| ClientInput::Execute { id, session, command, until: deadline };
         let (kind, input) = match self.rng.below(20) {
@@ -249,7 +251,8 @@ impl World {
             }
             pending.awaited_attempt = None;
             pending.last_reply = outcome.clone().ok();
-            pending.may_be_applied |= matches!(outcome, Ok(Reply::Unknown) | Err(Failure::Lost(_)));
+            let is_indeterminate = matches!(outcome, Ok(Reply::Unknown) | Err(Failure::Lost(_)));
+            pending.may_be_applied |= is_indeterminate;
             if !pending.may_skip_backoff(&outcome) {
                 pending.backoff_started_at = Some(self.now);
             }
@@ -302,21 +305,19 @@ impl World {
 
     fn advance_millis(&mut self, millis: u64) {
         self.now = self.now + Duration::from_millis(millis);
-        let is_overdue =
-            |pending: &PendingRequest| pending.retry_deadline.is_some_and(|deadline| deadline <= self.now);
-        let overdue_ids: Vec<u64> = self
-            .pending_requests
-            .iter()
-            .filter(|(_, pending)| is_overdue(pending))
-            .map(|(id, _)| *id)
-            .collect();
+        let mut ids_due_for_retry = Vec::new();
+        for (id, pending) in self.pending_requests.iter() {
+            if pending.retry_deadline.is_some_and(|deadline| deadline <= self.now) {
+                ids_due_for_retry.push(*id);
+            }
+        }
         self.record_silent_attempts();
         self.client.handle_timeout(self.now);
         self.drain_outputs();
-        for id in overdue_ids {
-            let is_retried =
+        for id in ids_due_for_retry {
+            let is_completed_or_retried =
                 self.pending_requests.get(&id).is_none_or(|pending| pending.retry_deadline.is_none());
-            assert!(is_retried, "request {id} stays at a silent node");
+            assert!(is_completed_or_retried, "request {id} stays at a silent node");
             self.marks.add(Mark::Silent, 1);
         }
         assert!(
@@ -342,6 +343,7 @@ impl World {
     /// Returns how long the first attempt of a request may be silent, or `None` if it waits until its deadline.
     fn silence_timeout_of(&self, request: &Request) -> Option<Duration> {
         let Request::Propose(proposal) = request else { return Some(SILENCE_TIMEOUT) };
+        // `Once` is a command in a session. Its ticket has the session and the sequence number.
         if let Proposal::Once { ticket, .. } = proposal
             && ticket.number == RENEWAL_SEQUENCE
         {
@@ -385,10 +387,9 @@ impl World {
         pending.last_destination = Some(to);
         pending.retry_deadline = None;
         assert_ne!(pending.backoff_started_at, Some(self.now), "request {id} was repeated without a pause");
-        assert!(
-            pending.kind != RequestKind::Command || !pending.may_be_applied,
-            "command {id} may be applied twice"
-        );
+        if pending.kind == RequestKind::Command {
+            assert!(!pending.may_be_applied, "command {id} may be applied twice");
+        }
         if pending.kind == RequestKind::SessionCommand
             && let Request::Propose(Proposal::Once { ticket, command }) = request
         {

@@ -10,7 +10,8 @@
 //! expected back.
 //!
 //! In the [`PlacementTable`], a *row* is a partition, a *slot* is one of its replicas, and a node is a `u32` index. The
-//! load in [`Quotas`] is here the number of rows that a node leads.
+//! load in [`Quotas`] is here the number of rows that a node leads. Only a *recipient*, a node that takes new replicas, gets or
+//! gives up a leadership.
 
 use super::chain::{PathSearch, Step};
 use super::quota::Quotas;
@@ -85,6 +86,7 @@ fn transfer_by_chains(
         };
         let Some(path) = PathSearch::starting_at(quotas, node).run(visit_neighbors) else { return };
         for step in path.steps_from_end() {
+            // The other steps change only the quotas.
             let Step::Move { row_index, from, to } = step else { continue };
             make_leader(table, row_index, to);
             let old_leader_rows = &mut rows_by_leader[to_usize(from)];
@@ -100,7 +102,7 @@ fn transfer_by_chains(
 /// Returns the followers of a row that could lead it.
 fn leader_candidates(table: &PlacementTable<'_>, row_index: usize) -> impl Iterator<Item = u32> {
     let followers = table.slots_of(&table.rows[row_index]).iter().skip(1).copied();
-    followers.filter(|node| *node != NO_NODE && table.is_recipient(*node))
+    followers.filter(move |node| can_lead(table, *node))
 }
 
 /// Returns the number of rows that each node leads. It is 0 for unavailable nodes.
@@ -115,7 +117,12 @@ pub(super) fn leadership_counts(table: &PlacementTable<'_>) -> Vec<u64> {
 /// Returns the leader of a row, unless the row has none, or its leader is unavailable.
 fn movable_leader(table: &PlacementTable<'_>, row: &Row) -> Option<u32> {
     let node = *table.slots_of(row).first()?;
-    (node != NO_NODE && table.is_recipient(node)).then_some(node)
+    can_lead(table, node).then_some(node)
+}
+
+/// Returns whether the content of a slot is a node that may lead. An empty slot has [`NO_NODE`].
+fn can_lead(table: &PlacementTable<'_>, node: u32) -> bool {
+    node != NO_NODE && table.is_recipient(node)
 }
 
 /// Makes a node the first one in a row. The others keep their order.

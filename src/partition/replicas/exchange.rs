@@ -33,10 +33,12 @@ use crate::base::primitives::to_usize;
 use crate::base::time::WallSeconds;
 use crate::partition::replica::io::{Acks, Stamp};
 
-/// Returns the maximum number of questions in an exchange, and of answers in its reply.
+/// Maximum number of questions in an exchange, and of answers in its reply.
+const QUESTIONS_MAX: usize = 512;
+
+/// Returns the maximum number of questions in an exchange, which the simulator may lower.
 pub(crate) fn questions_max() -> usize {
-    // The simulator may lower the limit.
-    Knob::ExchangeQuestions.or(512)
+    Knob::ExchangeQuestions.or(QUESTIONS_MAX)
 }
 
 /// The questions of a client, and a long poll for the answers of its session.
@@ -81,8 +83,8 @@ pub struct Addressed {
 pub enum Question {
     /// A request that can also be sent outside an exchange.
     Plain(PartitionRequest),
-    /// A conditional append: append the batch only if the log contains the preceding batch, which has this [`Stamp`]. Otherwise
-    /// fail with `NotAvailable`.
+    /// A conditional append: append the batch only if the log contains the preceding batch, which has this [`Stamp`] (its producer
+    /// ID and sequence number). Otherwise fail with `NotAvailable`.
     After(Stamp, Produce),
     /// A bounded read: return only the batches that end at or before this offset. There may be none.
     Range(Consume, Offset),
@@ -91,7 +93,7 @@ pub enum Question {
     Epoch(Consume),
     /// Delete the batches that end at or before this offset, and return the offsets of the log.
     Delete(Offset),
-    /// Append a batch unless a later one of its producer [fences](crate::partition::replica::producers#fencing) it. If a
+    /// Append a batch unless a later batch of its producer [fences](crate::partition::replica::producers#fencing) it. If a
     /// preceding batch is given, the log must contain it, as for [`After`](Question::After).
     Fencing(Option<Stamp>, Produce),
     /// A dry run: answer as for a produce request with a batch of this many bytes, but write nothing.
@@ -177,7 +179,8 @@ impl Question {
 
     /// Returns whether the answer is due soon, so that this question is worth an exchange of its own.
     pub(crate) fn is_urgent(&self) -> bool {
-        self.as_produce().is_some() || self.backlog_bytes() > 0
+        let is_backlog_read = self.backlog_bytes() > 0;
+        self.as_produce().is_some() || is_backlog_read
     }
 }
 
@@ -198,7 +201,7 @@ pub struct Exchanged {
     pub answers: Vec<(u64, Result<Answer, PartitionRequestError>)>,
 }
 
-/// Returns the bytes of records in an answer.
+/// Returns the bytes that an answer counts against a grant: those of its records, or the overhead of its batches if that is more.
 pub(crate) fn record_bytes_of(answer: &Result<Answer, PartitionRequestError>) -> usize {
     match answer {
         Ok(Answer::Consumed { batches, .. }) => super::tail::charged_bytes(batches),

@@ -61,7 +61,7 @@ pub(super) struct Windows {
 /// Probes and [chunks](Chunk) have sequence numbers that start at 1, so 0 in a `last_*` field means that there was none yet.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 struct FollowerWindow {
-    /// The adaptive limit on `bytes`.
+    /// The adaptive limit on the field `bytes`.
     window: Window,
     /// Unacknowledged records, by partition.
     in_flight: SortedMap<PartitionId, InFlight>,
@@ -136,7 +136,8 @@ impl Windows {
 
     fn free_bytes(&self, state: &FollowerWindow) -> usize {
         let limit_bytes = state.window.limit_bytes().min(self.bytes_max);
-        limit_bytes.saturating_sub(state.bytes)
+        let used_bytes = state.bytes;
+        limit_bytes.saturating_sub(used_bytes)
     }
 
     /// Returns the number of bytes that one message to a follower should carry.
@@ -152,9 +153,10 @@ impl Windows {
         partition: PartitionId,
         bytes: usize,
     ) -> bool {
-        let is_blocked =
-            |state: &FollowerWindow| self.free_bytes(state) == 0 || !state.waiting_partitions.is_empty();
-        let must_wait = self.followers.get(&follower).is_some_and(is_blocked);
+        let must_wait = match self.followers.get(&follower) {
+            Some(state) => self.free_bytes(state) == 0 || !state.waiting_partitions.is_empty(),
+            None => false,
+        };
         let state = self.followers.entry(follower).or_default();
         if must_wait {
             let flow = partition;
@@ -238,14 +240,17 @@ impl Windows {
             return TransferProgress::NothingInFlight;
         };
         let previous_fetch = in_flight.fetch;
+        let fetch_offset = fetch.at;
         let mut acknowledged_bytes = 0;
-        while let Some(chunk) = in_flight.chunks.pop_front_if(|chunk| chunk.end <= fetch.at) {
+        while let Some(chunk) = in_flight.chunks.pop_front_if(|chunk| chunk.end <= fetch_offset) {
             acknowledged_bytes += chunk.bytes;
             state.last_acknowledged_chunk = state.last_acknowledged_chunk.max(chunk.number);
         }
-        if state.last_acknowledged_chunk > state.last_abandoned_chunk {
+        let have_abandoned_chunks_left_link = state.last_acknowledged_chunk > state.last_abandoned_chunk;
+        if have_abandoned_chunks_left_link {
             state.abandoned.clear();
         }
+        // The session of a fetch identifies the follower's process.
         let is_same_session_and_epoch =
             previous_fetch.session == fetch.session && previous_fetch.leader_epoch == fetch.leader_epoch;
         let is_retry = previous_fetch == fetch;
@@ -277,10 +282,10 @@ impl Windows {
         let is_copy_on_link = |transfer: &&AbandonedTransfer| {
             let is_earlier_epoch =
                 transfer.fetch.session == fetch.session && transfer.fetch.leader_epoch < fetch.leader_epoch;
-            let has_same_records = transfer.last_chunk.end > fetch.at;
+            let has_requested_records = transfer.last_chunk.end > fetch.at;
             let may_be_on_link = transfer.last_chunk.number > state.last_acknowledged_chunk
                 && transfer.last_chunk.next_probe_number > state.last_echoed_probe;
-            is_earlier_epoch && has_same_records && may_be_on_link
+            is_earlier_epoch && has_requested_records && may_be_on_link
         };
         let Some(abandoned) = state.abandoned.get(&partition) else { return false };
         abandoned.iter().filter(is_copy_on_link).count() >= COPIES_MAX
@@ -309,8 +314,8 @@ impl Windows {
         WindowProbe { session, number: self.last_probe_number }
     }
 
-    /// Handles the echo of a probe. Returns the fetches that the follower should repeat: those whose unacknowledged records
-    /// were overtaken by this probe but by no earlier one, and those that were deferred.
+    /// Handles the echo of a probe. Returns the fetches that the follower should repeat: those that were deferred, and those
+    /// whose unacknowledged records this probe is the first to have *overtaken*. It was sent after them, so they are lost.
     pub(super) fn on_echo(&mut self, follower: NodeId, probe: WindowProbe) -> Vec<(PartitionId, Fetch)> {
         let Some(state) = self.followers.get_mut(&follower) else { return Vec::new() };
         let deferred_fetches = core::mem::take(&mut state.deferred_fetches);

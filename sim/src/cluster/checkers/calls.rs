@@ -1,7 +1,9 @@
 //! (Ours) Checks availability: calls succeed and the leader is stable, unless an [`Exemption`] excuses the cluster.
 //!
 //! Most of these checks apply only to a run with a `Trial`, in which a quorum stays healthy (TigerBeetle's liveness mode). The
-//! *programs* are the workloads that make the calls. A *suspension* is a period in which the access policy denies them.
+//! other nodes may have *lasting* faults, which outlast the random ones. "Ours" marks a rule that comes from no paper.
+//!
+//! The *programs* are the workloads that make the calls. A *suspension* is a period in which the access policy denies them.
 
 use core::time::Duration;
 
@@ -55,8 +57,8 @@ impl Checkers {
             self.now
         );
         if let Needs::Topic(name) | Needs::Commit(name) | Needs::SteadyLeaders(name) = &report.needs
-            && let Some((id, topic)) =
-                self.replayed_log.metadata().and_then(|metadata| metadata.topic_named(name))
+            && let Some(metadata) = self.replayed_log.metadata()
+            && let Some((id, topic)) = metadata.topic_named(name)
         {
             let describe = |partition: &Partition| {
                 format!("{:?} of {:?} led by {:?}", partition.in_sync, partition.replicas, partition.leader)
@@ -75,6 +77,7 @@ impl Checkers {
             return None;
         }
         let needs_topic = !matches!(report.needs, Needs::Quorum | Needs::Node(_));
+        // A session from before access control has no owner, so a restricted client may lose it.
         let has_lost_session =
             self.service.ownerless_session_refused_at.is_some_and(|refused_at| began_at <= refused_at);
         if self.service.was_suspended_since(began_at) {
@@ -96,7 +99,8 @@ impl Checkers {
         }
         self.service.election_count += 1;
         let election_count = self.service.election_count;
-        let verdict = if election_count > ELECTIONS_MAX {
+        let is_flapping = election_count > ELECTIONS_MAX;
+        let verdict = if is_flapping {
             broken(
                 Rule::Leadership,
                 format!("node {node} wins election {election_count} of a healthy quorum"),
@@ -157,8 +161,8 @@ impl Checkers {
         let has_had_leader = self.latest_leader != Leadership::default();
         let initial_members = || 1..=shape.initial_members();
         let cluster_exists = has_had_leader || initial_members().any(|node| self.is_member(node));
-        let is_overdue = now_ms >= shape.faults_until + BOOTSTRAP_TIMEOUT_MS;
-        if !is_overdue || cluster_exists {
+        let is_bootstrap_overdue = now_ms >= shape.faults_until + BOOTSTRAP_TIMEOUT_MS;
+        if !is_bootstrap_overdue || cluster_exists {
             return Vec::new();
         }
         let stuck_members: Vec<u64> =
@@ -169,7 +173,7 @@ impl Checkers {
         stuck_members
     }
 
-    /// Checks the calls of the application's clients, in any run.
+    /// Checks that the calls of the application's clients succeed once the cluster has had time to recover. It needs no `Trial`.
     pub(super) fn check_liveness(&mut self, shape: &Shape, history: &History) {
         self.count_checks(Rule::Liveness, to_u64(required_calls(shape, history).count()));
         self.record_verdict(Liveness::check(shape, history));

@@ -54,12 +54,12 @@ const EXCLUDED_FAULTS: [FaultKind; 14] = [
 pub fn upgrade_scenario(seed: u64) -> Option<Scenario> {
     let mut scenario = Scenario::draw_without(seed, WorldKind::Pure, &EXCLUDED_FAULTS.into());
     let shape = &mut scenario.shape;
-    // The child process runs only the key-value store, and cannot lower the internal limits (knobs) of its library.
+    // The child process runs only the key-value store (`Map`), and cannot lower the internal limits (knobs) of its library.
     shape.program = Program::Map;
     shape.knobs = BTreeMap::new();
     let has_unsupported_fault = scenario.faults.iter().any(|window| is_unsupported(window.fault.kind()));
     let is_supported = shape.store == Store::Segments && !shape.is_large() && !has_unsupported_fault;
-    (shape.has_upgrade() && is_supported).then_some(scenario)
+    if shape.has_upgrade() && is_supported { Some(scenario) } else { None }
 }
 
 /// Returns `true` if a scenario with this kind of fault is skipped.
@@ -88,6 +88,8 @@ pub(crate) struct ReleasedNode {
 
 impl Release {
     /// Starts a node on these log files. Returns the node and its first response.
+    ///
+    /// Each response is a [`Turn`]: the node's current state, and what it has produced since the previous response.
     ///
     /// # Errors
     ///
@@ -124,12 +126,14 @@ impl Release {
         };
         let mut node = ReleasedNode::launch(self);
         let response: Result<Turn, Refusal> = node.call(&start);
-        Ok((node, response?))
+        let first_turn = response?;
+        Ok((node, first_turn))
     }
 }
 
 impl Turn {
-    /// Adopts the node state of a newer response, and appends its queues to those of this response.
+    /// Adopts the node state of a newer response, and appends its queues to those of this response: the outputs, the results
+    /// of reads and jobs, the executed commands and the ended sessions.
     pub(crate) fn merge(&mut self, mut newer: Turn) {
         self.outputs.append(&mut newer.outputs);
         self.results.append(&mut newer.results);

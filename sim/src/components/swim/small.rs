@@ -7,7 +7,8 @@
 //! considered the same if the members have the same tables, suspicions, backlogs and clocks, and the same messages
 //! are in flight. The other internals of a member do not implement `Hash`.
 //!
-//! A member is identified by its *slot*, which is the index of its host.
+//! A member is identified by its *slot*, which is the index of its host. An *epoch* is the version of a member's record: the
+//! *generation* of its process, and an incarnation within it. A member's *backlog* is its number of queued updates.
 
 use core::hash::{Hash, Hasher};
 use core::net::SocketAddr;
@@ -36,6 +37,8 @@ const WALL_START_SECONDS: u32 = 1_800_000_000;
 const WALL_SECONDS_PER_BOOT: u32 = 10;
 /// Number of low bits that hold the requester's ID in the [`CallId`] that the receiver of a request sees.
 const REQUESTER_ID_BITS: u32 = 8;
+/// Number of low bits that hold the boot number in the number from which the seed of a process is derived.
+const BOOT_NUMBER_BITS: u32 = 16;
 /// Timeouts that are short, so that a suspicion ends after a few timers.
 const TIMING: Timing = Timing {
     suspicion_min: Some(Duration::from_secs(1)),
@@ -89,7 +92,7 @@ pub enum Event {
     Restart(usize),
     /// This member leaves.
     Leave(usize),
-    /// This member changes its metadata.
+    /// This member changes its metadata, which uses up one of [`Budget::words`].
     Describe(usize),
 }
 
@@ -142,7 +145,8 @@ impl Hash for Host {
         let Some(swim) = &self.swim else { return };
         let to_hashable = |claim: Claim| (claim.epoch, precedence(claim.state));
         let table = table_of(swim).map(|claim| claim.map(to_hashable));
-        (table, swim.suspicions(), swim.health(), swim.backlog(), swim.deadline()).hash(hasher);
+        let health_score = swim.health();
+        (table, swim.suspicions(), health_score, swim.backlog(), swim.deadline()).hash(hasher);
     }
 }
 
@@ -179,8 +183,9 @@ impl Small {
             remaining_budget: budget,
         };
         // The first member begins cut off from the others. Its timers in this phase have a budget of their own.
-        cluster.remaining_budget.timers = budget.lost;
-        for _ in 0..budget.lost {
+        let isolated_timer_count = budget.lost;
+        cluster.remaining_budget.timers = isolated_timer_count;
+        for _ in 0..isolated_timer_count {
             let first_member = 0;
             cluster.handle_event(&Event::Timer(first_member));
             cluster.in_flight.clear();
@@ -281,7 +286,8 @@ impl SmallWorld for Small {
                     if self.remaining_budget.leaves > 0 && swim.lifecycle() != Lifecycle::Gone {
                         events.push(Event::Leave(slot));
                     }
-                    if self.remaining_budget.words > 0 {
+                    let may_change_metadata = self.remaining_budget.words > 0;
+                    if may_change_metadata {
                         events.push(Event::Describe(slot));
                     }
                     if self.remaining_budget.timers > 0 && swim.deadline().is_some() {
@@ -388,10 +394,11 @@ fn start_member(slot: usize, boot_number: u32, now: Instant) -> Swim {
     let cluster = "small".parse().expect("a name");
     let mut config = Config::new(id_of(slot), cluster, address_of(slot), boot_number);
     config.timing = TIMING;
-    let unique_process_number = (id_of(slot).value() << 16) | u64::from(boot_number);
+    let unique_process_number = (id_of(slot).value() << BOOT_NUMBER_BITS) | u64::from(boot_number);
     let seed = Seed::new(0).child("member", unique_process_number);
     let wall = WallSeconds(WALL_START_SECONDS + WALL_SECONDS_PER_BOOT * boot_number);
-    let start = Start { wall, remembered: None, seed };
+    let persisted_epoch = None;
+    let start = Start { wall, remembered: persisted_epoch, seed };
     Swim::start(config, start, now).expect("a sound configuration")
 }
 

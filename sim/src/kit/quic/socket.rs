@@ -36,6 +36,7 @@ const EPHEMERAL_PORT_MIN: u16 = 40_000;
 #[derive(Clone)]
 pub(crate) struct DatagramNetwork {
     network_faults: Arc<Mutex<NetworkFaults>>,
+    /// Counts how often each kind of fault has had an effect.
     effects: Arc<Mutex<Effects>>,
     trace: Arc<Mutex<Trace>>,
     sockets: Arc<Mutex<SocketTable>>,
@@ -128,28 +129,29 @@ impl DatagramNetwork {
         let length = datagram.len();
         let bytes_hash = xxh3_64(datagram);
         let now_ns = sim_nanos();
-        let fate = lock(&self.network_faults).decide_outcome(
+        let outcome = lock(&self.network_faults).decide_outcome(
             from_host,
             to_host,
             length,
             now_ns,
             &mut lock(&self.effects),
         );
-        let record = Record::Datagram { from: from_host, to: to_host, length, bytes: bytes_hash, fate };
+        let record =
+            Record::Datagram { from: from_host, to: to_host, length, bytes: bytes_hash, fate: outcome };
         lock(&self.trace).record(now_ns, &record);
         let NetworkOutcome::Delivered { delay: delay_micros, again: duplicate_delay_micros, damage, .. } =
-            fate
+            outcome
         else {
             return;
         };
-        let mut datagram = datagram.to_vec();
+        let mut delivered_bytes = datagram.to_vec();
         if let Some(damage) = damage {
-            damage.apply(&mut datagram);
+            damage.apply(&mut delivered_bytes);
         }
         if let Some(duplicate_delay_micros) = duplicate_delay_micros {
-            on_delivery(duplicate_delay_micros, &datagram);
+            on_delivery(duplicate_delay_micros, &delivered_bytes);
         }
-        on_delivery(delay_micros, &datagram);
+        on_delivery(delay_micros, &delivered_bytes);
     }
 
     /// Puts a datagram into the mailbox of its destination, which can read it from `due_at_ns` on.
@@ -220,7 +222,8 @@ impl AsyncUdpSocket for SimSocket {
         let to = transmit.destination;
         let now_ns = sim_nanos();
         self.network.send(from, to, transmit.contents, |delay_micros, datagram| {
-            self.network.deliver(from, to, now_ns + delay_micros * MICROSECOND, datagram);
+            let delay_ns = delay_micros * MICROSECOND;
+            self.network.deliver(from, to, now_ns + delay_ns, datagram);
         });
         Ok(())
     }

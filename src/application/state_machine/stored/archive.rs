@@ -4,6 +4,10 @@
 //! counts as incomplete until the last part is restored. A database that is copied as a file has only the chunks of that
 //! file.
 //!
+//! A *call* is a command or another event that changes the database, and a journal *record* holds consecutive calls. A
+//! [`Revision`] identifies the state after a sequence of calls. The *head* is the revision of the rows, and the node's *position*
+//! is the revision that its log has reached. The *spool* is a file beside the database that receives a copy.
+//!
 //! The Raft log of a backup normally *leads to* the rows: its snapshot and its entries produce them. If the node was fetching
 //! its state, it does not, and the backup begins with an [anchor](journal::Anchor).
 
@@ -139,6 +143,7 @@ impl Archive {
         self.cursor_call_count < self.reader.revision.call_count
     }
 
+    /// Opens an archive whose journal records begin after `cursor_call_count` calls.
     fn open(engine: &mut Engine, cursor_call_count: u64) -> DatabaseResult<Archive> {
         let next_stage = if engine.settings.copy_method == CopyMethod::File {
             Stage::File { offset: 0 }
@@ -159,6 +164,7 @@ impl Archive {
         Ok(record)
     }
 
+    /// Returns the record with the call that follows `call_count` calls, or `None` if that record is missing or corrupt.
     fn record_after(&self, call_count: u64) -> DatabaseResult<Option<Record>> {
         let view = self.reader.view()?;
         journal::record_after(&view, call_count)
@@ -312,14 +318,19 @@ impl DatabaseHandle {
 
     /// Reads all rows, and returns their size in bytes.
     pub(crate) fn measure_rows(&self) -> Result<u64, CallError> {
-        self.commit_and_read(|engine| Ok(hash_rows(&*engine.open_reader(DatabaseReader::Backup)?)?.bytes))
+        self.commit_and_read(|engine| {
+            let reader = engine.open_reader(DatabaseReader::Backup)?;
+            // Hashing the rows also measures them.
+            Ok(hash_rows(&reader)?.bytes)
+        })
     }
 
     pub(crate) fn restorer(&self) -> Restorer {
         Restorer { handle: self.clone(), anchored_version: None, anchored_time: UNKNOWN_TIME }
     }
 
-    /// Redirects the next snapshot and all further calls to the [importer](super::import).
+    /// Redirects the next snapshot and all further calls to the [importer](super::import): the in-memory state machine whose
+    /// state moves into the database.
     pub(crate) fn begin_import(&self) {
         self.lock().import_phase = ImportPhase::Started;
     }
@@ -365,6 +376,7 @@ impl DatabaseHandle {
                 let revision = engine.position.revision();
                 let version = engine.position.snapshot_version();
                 if version > FIRST_VERSION {
+                    // Upgrade the initial data to the version of the imported state.
                     let context = Context::from_index(revision.index);
                     database.raised(&Context { version, ..context })?;
                 }

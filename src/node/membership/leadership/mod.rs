@@ -106,6 +106,10 @@ struct Probation {
 }
 
 impl Leadership {
+    fn has_priority(&self) -> bool {
+        self.priority > 0
+    }
+
     pub(in crate::node) fn is_review_due(&self, cx: &Context) -> bool {
         self.deadline(cx).is_some_and(|due_at| due_at <= cx.now)
     }
@@ -135,12 +139,13 @@ impl Leadership {
         measured_fitness: Fitness,
         queued_commands: usize,
     ) {
+        // Reviews are one shortest election timeout apart.
         let review_interval = cx.config.timing.election_timeout.start;
         self.next_review_at = cx.now.next_periodic_run(review_interval);
         cx.reports.expire_fitness(cx.now);
         let is_on_probation = cx.now < self.probation.until && !cx.is_leader();
         let may_report_reach = !(is_on_probation && self.probation.was_cut_off);
-        let has_priority = self.priority > 0;
+        let has_priority = self.has_priority();
         self.reach.review(cx, has_priority, may_report_reach);
         // `measured_fitness` has no priority, so only the last branch reports one.
         let own_fitness = if is_on_probation {
@@ -173,7 +178,7 @@ impl Leadership {
         let is_unfit = own_fitness.unfitness(timing, queued_commands).is_some();
         self.should_defer = is_unfit || other_voter_ids.iter().any(outranks_this_node);
         for node in other_voter_ids {
-            let is_recipient = self.priority > 0 || Some(node) == leader;
+            let is_recipient = self.has_priority() || Some(node) == leader;
             if is_recipient && cx.can_send() && !cx.links.has_lost_connection_to(node) {
                 cx.send_to(node, PeerMessage::Fitness(own_fitness));
             }
@@ -209,10 +214,9 @@ impl Leadership {
             rivals.map(|rival| (rival, review_count_of(rival).saturating_add(1))).collect();
 
         let measured_unfitness = own_fitness.unfitness(timing, queued_commands);
-        let resignation_reason = match measured_unfitness {
-            None if is_cut_off => Some(Unfitness::CutOff),
-            Some(_) | None => measured_unfitness,
-        };
+        let is_fit = measured_unfitness.is_none();
+        let resignation_reason =
+            if is_fit && is_cut_off { Some(Unfitness::CutOff) } else { measured_unfitness };
         let base_reviews = match resignation_reason {
             Some(Unfitness::DiskFull | Unfitness::LacksState | Unfitness::Diverged) => {
                 REVIEWS_IF_UNABLE_TO_SERVE
@@ -230,17 +234,17 @@ impl Leadership {
         };
         let Some(successor) = successors.into_iter().find(has_outranked_long_enough) else { return };
         // An old fitness report may be from an earlier process of the successor. A fit leader can wait for the next one.
-        if measured_unfitness.is_none() && !cx.has_fresh_fitness_report(successor) {
+        if is_fit && !cx.has_fresh_fitness_report(successor) {
             return;
         }
         self.outranked_reviews_by_rival.clear();
         self.transfer_attempts = self.transfer_attempts.saturating_add(1);
         // An obstacle, such as a full disk, makes a node unfit whatever its speed.
-        let is_slow = measured_unfitness.is_some() && own_fitness.obstacle.is_none();
+        let is_slow = !is_fit && own_fitness.obstacle.is_none();
         self.probation.resignation_delay =
             if is_slow { own_fitness.delay(queued_commands) } else { Duration::ZERO };
         self.probation.was_cut_off = is_cut_off;
-        // A fit leader yields only to a higher priority, so no probation follows.
+        // Without a reason, this leader only yields to a higher priority. That is no lost contest, so no probation follows.
         self.is_contending = resignation_reason.is_some();
         cx.emit_event(Event::Resigning { to: successor, unfitness: resignation_reason });
         cx.handle_raft(raft::Input::HandOver(successor));
@@ -270,7 +274,8 @@ impl Part for Leadership {
             return None;
         }
         // Counting the voters is much cheaper than merging all members, and this runs after each step.
-        let has_several_members = membership.voters().len() > 1 || membership.members().nth(1).is_some();
+        let has_several_voters = membership.voters().len() > 1;
+        let has_several_members = has_several_voters || membership.members().nth(1).is_some();
         has_several_members.then_some(self.next_review_at)
     }
 
@@ -279,7 +284,7 @@ impl Part for Leadership {
 
     /// Begins a probation unless the cluster is new, because this node may have crashed as the leader, and may do so again.
     fn handle_raft_started(&mut self, cx: &mut Context) {
-        // The log of a new cluster begins at `BIRTH`.
+        // `BIRTH` is the position of a new cluster's empty log.
         let has_entries = cx.last_index() > BIRTH.index;
         if has_entries {
             self.probation.begin(cx);

@@ -197,9 +197,10 @@ impl OtherClusters {
         from: NodeId,
         peer_formation: &FormationState,
     ) {
-        let peer_voters = peer_formation.cluster();
+        // This is `None` unless the peer is a member.
+        let peer_initial_voters = peer_formation.cluster();
         let Some(our_voters) = cx.initial_voters() else {
-            if let Some(their_voters) = peer_voters {
+            if let Some(their_voters) = peer_initial_voters {
                 self.record_foreign_node(cx, from, ForeignNode::Uncompared(their_voters.clone()));
             } else {
                 self.foreign_nodes.remove(&from);
@@ -213,7 +214,7 @@ impl OtherClusters {
             self.record_foreign_node(cx, from, ForeignNode::Joining(*token));
             return;
         }
-        match peer_voters {
+        match peer_initial_voters {
             Some(their_voters) if their_voters != our_voters => {
                 if !self.is_proved_foreign(from) {
                     self.record_foreign_node(cx, from, ForeignNode::of_unknown_age(their_voters.clone()));
@@ -256,7 +257,8 @@ impl OtherClusters {
         from: NodeId,
         message: &PeerMessage,
     ) -> bool {
-        if let FormationState::Joining { cluster: our_voters, .. } = cx.formation.standing()
+        let own_formation = cx.formation.standing();
+        if let FormationState::Joining { cluster: our_voters, .. } = own_formation
             && let Some(ForeignNode::Uncompared(their_voters)) = self.foreign_nodes.get(&from)
             && their_voters != our_voters
         {
@@ -295,9 +297,11 @@ impl OtherClusters {
         if knows_all_members && acts_as_our_leader && raft::is_well_formed_leader_message(raft_message) {
             self.observe_unknown_leader(cx, from);
         }
+        // The sender is unknown, which proves something only if this node knows all members.
         knows_all_members
     }
 
+    /// Records a message of an unknown leader. If it still sends at the end of its observation, its cluster is the older one.
     fn observe_unknown_leader(&mut self, cx: &mut Context, from: NodeId) {
         self.unknown_leaders.retain(|_, observation| observation.is_active(cx));
         if self.unknown_leaders.len() >= FOREIGN_NODES_MAX && !self.unknown_leaders.contains_key(&from) {
@@ -309,7 +313,8 @@ impl OtherClusters {
         };
         let observation = self.unknown_leaders.entry(from).or_insert(new_observation);
         observation.last_message_at = cx.now;
-        if !cx.raft.as_ref().is_some_and(raft::Raft::has_committed_in_its_term) {
+        let has_committed_in_term = cx.raft.as_ref().is_some_and(raft::Raft::has_committed_in_its_term);
+        if !has_committed_in_term {
             // The rest of the log may add the sender as a member, so the observation starts over.
             *observation = new_observation;
         } else if observation.ends_at <= cx.now {
@@ -319,7 +324,8 @@ impl OtherClusters {
         }
     }
 
-    /// Handles that `from`, whose cluster has another cluster ID and the same initial voters, counts this node as a member.
+    /// Handles a greeting in which `from` counts this node as a member of its cluster, which has another cluster ID and the same
+    /// initial voters.
     ///
     /// That cluster is the older one if this one has never known the sender.
     pub(in crate::node) fn handle_claim(&mut self, cx: &mut Context, from: NodeId) {
@@ -360,11 +366,13 @@ impl OtherClusters {
 
     /// Returns a node of a cluster with other initial voters that is older. Only a leader can compare the ages.
     fn older_cluster_by_age(&self, cx: &Context) -> Option<NodeId> {
-        let (node, _) = self.foreign_nodes.iter().find(|(_, foreign_node)| {
-            matches!(foreign_node, ForeignNode::OtherInitialVoters(..))
-                && is_known_to_be_older(cx, foreign_node)
-        })?;
-        Some(*node)
+        for (node, foreign_node) in self.foreign_nodes.iter() {
+            let has_other_initial_voters = matches!(foreign_node, ForeignNode::OtherInitialVoters(..));
+            if has_other_initial_voters && is_known_to_be_older(cx, foreign_node) {
+                return Some(*node);
+            }
+        }
+        None
     }
 
     /// Handles the notice of another leader that it does not know this member, and so leads a younger cluster.
@@ -505,7 +513,9 @@ impl Part for OtherClusters {
         }
     }
 
-    /// Forgets the nodes that have become members. One with other initial voters counts until its greeting says otherwise.
+    /// Forgets the observations of, and the verdicts about, nodes that have become members.
+    ///
+    /// A node with other initial voters stays foreign until its greeting names those of this cluster.
     fn handle_membership_change(&mut self, cx: &mut Context) {
         let Some(membership) = cx.membership() else { return };
         self.unknown_leaders.retain(|node, _| !membership.has_known(*node));
@@ -537,6 +547,7 @@ fn announce_verdict(cx: &mut Context, older_cluster_node: NodeId) {
     let own_id = cx.config.id;
     cx.links.extend_temporary_peer(older_cluster_node, cx.now);
     let reason = "this node leads another cluster of the same name".to_owned();
+    // The other leader takes this refusal to admit it as the verdict.
     let notice = Notice::Refused(Refusal::NotTakenIn { peer: own_id, reason });
     // The notice responds to no request to join, so it has no disk token.
     cx.send_to(older_cluster_node, PeerMessage::Notice { to: older_cluster_node, token: None, notice });

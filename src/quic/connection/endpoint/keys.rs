@@ -34,14 +34,14 @@ pub(super) fn derive_secrets(entropy: Seed) -> Secrets {
     Secrets { rng_seed, token_key }
 }
 
-/// Returns a server configuration whose tokens take their key and their timestamps from the endpoint's environment.
+/// Returns a server configuration whose address validation tokens take their key from `entropy`, and their time from `wall_clock`.
 pub(super) fn server_config_with_tokens(
     quic_tls: QuicServerConfig,
     entropy: Seed,
     wall_clock: Arc<dyn TimeProvider>,
 ) -> quinn::ServerConfig {
-    let mut config =
-        quinn::ServerConfig::new(Arc::new(quic_tls), Arc::new(derive_secrets(entropy).token_key));
+    let token_key = derive_secrets(entropy).token_key;
+    let mut config = quinn::ServerConfig::new(Arc::new(quic_tls), Arc::new(token_key));
     let mut token_config = quinn::ValidationTokenConfig::default();
     // Send no NEW_TOKEN frames.
     token_config.sent(0);
@@ -55,7 +55,8 @@ struct TokenClock(Arc<dyn TimeProvider>);
 impl quinn::TimeSource for TokenClock {
     #[expect(clippy::disallowed_types, reason = "quinn requires this type")]
     fn now(&self) -> std::time::SystemTime {
-        let Some(now) = self.0.current_time() else { return std::time::UNIX_EPOCH };
+        let TokenClock(wall_clock) = self;
+        let Some(now) = wall_clock.current_time() else { return std::time::UNIX_EPOCH };
         std::time::UNIX_EPOCH + Duration::from_secs(now.as_secs())
     }
 }

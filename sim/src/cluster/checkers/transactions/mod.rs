@@ -28,7 +28,8 @@ pub struct Transactions {
     account_transaction_indexes: SortedMap<Bytes, Vec<LogIndex>>,
     /// The model's answer to each transaction, by log index.
     model_answers: SortedMap<LogIndex, Result<Transacted, Refusal>>,
-    /// The encoded answer of the first state machine that executed each transaction. Another rule checks that all agree.
+    /// The encoded answer of the first state machine that executed each transaction, by log index.
+    /// Another rule checks that all agree.
     machine_answers: SortedMap<LogIndex, Bytes>,
     /// Answers that clients have received.
     client_answers: Vec<Transacted>,
@@ -41,6 +42,8 @@ pub(crate) fn is_first_page_of(page: &Page, entries: &[(Bytes, Entry)]) -> bool 
 }
 
 /// Returns whether the result of a transaction equals that of the model, apart from paging.
+///
+/// A [`Transacted`] has the log index (`at`), whether the conditions held (`is_met`), and the outcome of each operation.
 pub(crate) fn matches_model(actual: &Transacted, expected: &Transacted) -> bool {
     let mut outcome_pairs = actual.outcomes.iter().zip(&expected.outcomes);
     actual.is_met == expected.is_met
@@ -76,6 +79,7 @@ impl Transactions {
 
     /// Executes a committed transaction on the model.
     pub fn execute(&mut self, context: CommandContext, transaction: Transaction) {
+        // `then` has the operations that run if the conditions hold.
         let first_operation = transaction.then.first().cloned();
         let answer = self.model.transact(context, transaction);
         // A transaction on accounts must be executed only once. A refused one does not count, since its client may
@@ -94,7 +98,7 @@ impl Transactions {
         self.model.execute(context, command);
     }
 
-    /// Deletes the keys of a session that ends at an index.
+    /// Deletes the keys of a session that ends at `index`. The ID of a session is a log index, too.
     pub fn on_session_end(&mut self, index: LogIndex, session: LogIndex) {
         self.model.on_session_end(index, session);
     }
@@ -119,7 +123,7 @@ impl Transactions {
         self.client_answers.push(transacted);
     }
 
-    /// Returns all changes, in the order of the log.
+    /// Returns all changes of keys, in the order of the log.
     pub fn changes(&self) -> &[Change<Entry>] {
         &self.model.changes
     }
@@ -138,6 +142,10 @@ impl Transactions {
         self.check_machine_answers(last_replayed_index)?;
         self.check_all_executed(last_replayed_index.min(applied_index))?;
         self.check_client_answers(last_replayed_index)?;
+        self.check_executed_at_most_once()
+    }
+
+    fn check_executed_at_most_once(&self) -> Verdict {
         if let Some(indexes) = self.account_transaction_indexes.values().find(|indexes| indexes.len() > 1) {
             return broken(
                 Rule::Transactions,
@@ -184,8 +192,10 @@ impl Transactions {
     }
 
     fn check_client_answers(&self, last_replayed_index: LogIndex) -> Verdict {
-        for transacted in self.client_answers.iter().filter(|transacted| transacted.at <= last_replayed_index)
-        {
+        for transacted in &self.client_answers {
+            if transacted.at > last_replayed_index {
+                continue;
+            }
             let expected = self.model_answers.get(&transacted.at);
             let is_correct = matches!(expected, Some(Ok(expected)) if matches_model(transacted, expected));
             if !is_correct {

@@ -1,6 +1,7 @@
 //! Calls about single keys, and about the queues of keys behind locks, elections and service registrations.
 //!
-//! The closure of a [claim](Actor::claim) says whether a state of the model explains a result; `None` if it cannot tell.
+//! Each result is checked against the states of the model in a *window* of the log, and one of them must explain it. The closure
+//! of such a check says whether a state does, or returns `None` if the model lacks the keys of that state.
 //!
 //! The [coordination workload](crate::cluster::workload::coordination) has the transactions, watches and contended locks.
 
@@ -18,8 +19,10 @@ use crate::cluster::app::names::RECIPE_NAME;
 use crate::cluster::checkers::{State, When};
 use crate::cluster::workload::actor::{Actor, Phase, random_session_lifetime};
 
+/// Makes one random call.
 pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let Caller { actor, client, .. } = &*caller;
+    // There are only two keys, so that callers contend.
     let key = Bytes::from(format!("{KEY_PREFIX}note {}", actor.below(2)));
     match actor.below(12) {
         0..4 => write(caller, key).await,
@@ -38,12 +41,13 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
 async fn delete(actor: &Actor, client: &Client, key: Bytes) -> CallResult {
     let window = actor.linearization_window();
     let existed = actor.call(Client::delete(client, key.clone())).await.ok()?;
-    // One state of the window is the one before the deletion, and one is after it.
+    // The window must have a state from before the deletion, in which the key is present if it existed.
     let deleted_key = key.clone();
     actor.claim(window, existed, move |existed, state| {
-        let is_present = !state.has_value(&deleted_key, None)?;
-        Some(is_present == *existed)
+        let is_absent = state.has_value(&deleted_key, None)?;
+        Some(is_absent != *existed)
     });
+    // It must also have a state from after the deletion, in which the key is absent.
     actor.claim(window, existed, move |_, state| state.has_value(&key, None));
     Some(())
 }
@@ -57,8 +61,11 @@ async fn read(actor: &Actor, client: &Client, key: Bytes) -> CallResult {
     };
     actor.claim(window, response, move |response, state| {
         let Ok(Answer::Value(value)) = Answer::decode(&response.answer) else { return Some(false) };
-        let state_index = state.entry.at.index;
-        Some(state_index == response.applied && state.has_value(&key, value.as_ref())?)
+        let applied_index = state.entry.at.index;
+        if applied_index != response.applied {
+            return Some(false);
+        }
+        state.has_value(&key, value.as_ref())
     });
     Some(())
 }
@@ -92,13 +99,13 @@ async fn write(caller: &mut Caller, key: Bytes) -> CallResult {
     if let Err(error) = &write_result {
         caller.forget_session_if_expired(error);
     }
-    let when = match &write_result {
+    let written_when = match &write_result {
         Ok(position) => When::At(position.index),
         Err(error) if may_have_written(error) => return None,
         Err(_) => When::Never,
     };
     // The value is unique, so no state may have it if the write has failed for certain.
-    actor.claim(when, write_result, move |_, state| state.has_value(&key, Some(&value)));
+    actor.claim(written_when, write_result, move |_, state| state.has_value(&key, Some(&value)));
     Some(())
 }
 
@@ -136,7 +143,8 @@ async fn take_lock(actor: &Actor, client: &Client) -> CallResult {
     const LOCK_NAME: &str = "spare";
     let window = actor.linearization_window();
     let lock_request = actor.call(Client::lock(client, LOCK_NAME, random_session_lifetime(actor)));
-    let guard = actor.until_phase(Phase::WorkOver, lock_request).await?.ok()?;
+    let lock_result = actor.until_phase(Phase::WorkOver, lock_request).await?;
+    let guard = lock_result.ok()?;
     let fencing_token = guard.token();
     let lease = LockGuard::lease(&guard).clone();
     // The holder's key is the first of the queue, and the index of its creation is the fencing token.
@@ -191,8 +199,10 @@ async fn read_lock_queue(actor: &Actor, client: &Client) -> CallResult {
         // The shared places at the head of the queue hold the lock, or else the first place does.
         let shared_count = places.iter().take_while(|place| place.is_shared).count();
         let holder_count = if shared_count == 0 { 1 } else { shared_count };
-        let are_holders_first =
-            places.iter().enumerate().all(|(rank, place)| place.holds == (rank < holder_count));
+        let are_holders_first = places.iter().enumerate().all(|(rank, place)| {
+            let should_hold_lock = rank < holder_count;
+            place.holds == should_hold_lock
+        });
         let queue = queue_entries(state, Queue::Lock, RECIPE_NAME)?;
         let expected_tokens = queue.iter().map(|entry| entry.created.value());
         Some(expected_tokens.eq(places.iter().map(|place| place.token)) && are_holders_first)
@@ -200,7 +210,7 @@ async fn read_lock_queue(actor: &Actor, client: &Client) -> CallResult {
     Some(())
 }
 
-/// Returns the entries of a queue in their order. A key without a session is not part of the queue.
+/// Returns the entries of a queue in their order, or `None` if the model lacks the keys. A key without a session is not queued.
 fn queue_entries(state: &State, queue: Queue, name: &str) -> Option<Vec<Entry>> {
     let entries = state.entries(&Range::prefix(queue.prefix(name)))?.into_iter().map(|(_, entry)| entry);
     let mut entries: Vec<Entry> = entries.filter(|entry| entry.session.is_some()).collect();

@@ -58,24 +58,24 @@ struct Lapse {
 
 impl Renewals {
     pub(super) fn from_shape(shape: &Shape) -> Renewals {
-        // In a run with faults, the rotation happens during the faults, so that connections break before and after each
-        // step. In a graceful run it begins at `faults_until`, from when each call must succeed, and its steps are at
-        // least 2 s apart.
+        // Normally the rotation happens during the faults, so that connections break before and after each step: its three
+        // steps divide that time into four intervals. In a graceful trial it follows the faults, when each call must succeed.
         let rotation_start = if shape.trial == Some(Trial::Graceful) { shape.faults_until } else { 0 };
         let mut step_interval = shape.faults_until / 4;
         let is_after_faults = rotation_start > 0;
         if is_after_faults {
             step_interval = step_interval.max(GRACEFUL_STEP_MILLIS_MIN);
         }
-        let rotation = shape.renews_certificates.then(|| Rotation {
+        let rotates_authority = shape.renews_certificates;
+        let rotation = rotates_authority.then(|| Rotation {
             trust_both_at: rotation_start + step_interval,
             reissue_at: rotation_start + 2 * step_interval,
             distrust_old_at: rotation_start + 3 * step_interval,
         });
         // Holders renew their certificates after half of the lifetime. A lifetime of 0 means that certificates do not
         // expire.
-        let half_lifetime = u64::from(shape.certificate_seconds) / 2 * MILLIS_PER_SECOND;
-        let renewal_period = (half_lifetime > 0).then_some(half_lifetime);
+        let half_lifetime_millis = u64::from(shape.certificate_seconds) / 2 * MILLIS_PER_SECOND;
+        let renewal_period = (half_lifetime_millis > 0).then_some(half_lifetime_millis);
         let lapse = shape.certificate_lapse().map(|seconds| Lapse {
             expires_at: seconds.start * MILLIS_PER_SECOND,
             renews_at: seconds.end * MILLIS_PER_SECOND,
@@ -92,13 +92,15 @@ impl Renewals {
     pub(super) fn credentials(self, holder: impl Into<Holder>) -> Credentials {
         let holder = holder.into();
         let now = sim_millis();
+        let non_expiring = |issuer| credentials(holder, issuer);
         let issued_by = |issuer| match self.expiry(holder, now) {
-            None => credentials(holder, issuer),
+            None => non_expiring(issuer),
             Some(expiry_millis) => {
                 let run_start_unix_seconds = WALL_ORIGIN_UNIX + WALL_START_SECONDS;
-                // Adding the number of the certificate makes the certificates of one principal distinct.
+                // Adding its number makes the certificates of one principal distinct.
+                let certificate_number = holder.certificate;
                 let unix_seconds =
-                    run_start_unix_seconds + expiry_millis / MILLIS_PER_SECOND + holder.certificate;
+                    run_start_unix_seconds + expiry_millis / MILLIS_PER_SECOND + certificate_number;
                 let expiry = UNIX_EPOCH + Duration::from_secs(unix_seconds);
                 authority(issuer)
                     .issue_named(holder.principal, cluster_name(), expiry)
@@ -106,12 +108,13 @@ impl Renewals {
             }
         };
         let Some(rotation) = self.rotation else { return issued_by(OLD_AUTHORITY) };
+        // `trusting` takes only the trusted authority from its argument.
         if now < rotation.trust_both_at {
             issued_by(OLD_AUTHORITY)
         } else if now < rotation.reissue_at {
-            issued_by(OLD_AUTHORITY).trusting(&credentials(holder, NEW_AUTHORITY))
+            issued_by(OLD_AUTHORITY).trusting(&non_expiring(NEW_AUTHORITY))
         } else if now < rotation.distrust_old_at {
-            issued_by(NEW_AUTHORITY).trusting(&credentials(holder, OLD_AUTHORITY))
+            issued_by(NEW_AUTHORITY).trusting(&non_expiring(OLD_AUTHORITY))
         } else {
             issued_by(NEW_AUTHORITY)
         }
@@ -120,8 +123,8 @@ impl Renewals {
     /// Returns when a certificate that is issued at `now` expires, unless certificates last for the whole run.
     fn expiry(self, holder: Holder, now: u64) -> Option<u64> {
         let period = self.renewal_period?;
-        // Two periods after the start of the current period.
-        let regular_expiry = (now / period + 2) * period;
+        let period_start = now / period * period;
+        let regular_expiry = period_start + 2 * period;
         if let Some(lapse) = self.lapse
             && now < lapse.renews_at
             && holder.principal.name() == Some(PROGRAMS_CLIENT_NAME)

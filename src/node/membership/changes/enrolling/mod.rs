@@ -34,8 +34,8 @@ use crate::raft::{MEMBERS_MAX, Membership};
 
 /// The [`retirement_delay`] in milliseconds, unless the simulator lowers it.
 const RETIREMENT_DELAY_MILLIS: usize = 30_000;
-/// Maximum interval at which the leader logs the cluster time while a join token is valid. A restart of all nodes prolongs
-/// the validity of a token by this at most.
+/// Maximum interval between two *ticks*: entries that log the cluster time while a join token is valid. A restart of all nodes
+/// prolongs the validity of a token by this at most.
 const TICK_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum length of a certificate, in bytes.
 const CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
@@ -111,7 +111,8 @@ fn assigned_id(cx: &Context, joiner: &JoiningNode) -> Option<NodeId> {
 
 /// Returns the node that a joiner asks to replace. A joiner that asks again may name its own ID, which does not count.
 fn requested_predecessor(cx: &Context, joiner: &JoiningNode) -> Option<NodeId> {
-    if joiner.replaces == assigned_id(cx, joiner) { None } else { joiner.replaces }
+    let requested_id = joiner.replaces;
+    if requested_id == assigned_id(cx, joiner) { None } else { requested_id }
 }
 
 /// Returns the members, including suspended ones, that a joiner replaces.
@@ -157,8 +158,8 @@ fn preview_admission(cx: &Context, joiner: &JoiningNode) -> Result<EnrollmentRes
     let replaced_ids = replaced_members(cx, joiner);
     let requested_id = requested_predecessor(cx, joiner);
     if let Some(predecessor) = requested_id {
-        let may_have_been_admitted =
-            enrollment.last.is_some_and(|highest_assigned_id| predecessor <= highest_assigned_id);
+        let highest_assigned_id = enrollment.last;
+        let may_have_been_admitted = highest_assigned_id.is_some_and(|highest_id| predecessor <= highest_id);
         if !cx.was_ever_member(predecessor) && !may_have_been_admitted {
             return Err(JoinRefusal::NoSuchNode(predecessor));
         }
@@ -194,8 +195,9 @@ fn admit_joiner(
     let earlier_admission = cx.cluster_state.enrollment().admission_of(&joiner);
     let replaced_ids = replaced_members(cx, &joiner);
     // The admission records only the direct predecessor, which has the highest ID.
+    let direct_predecessor = replaced_ids.last().copied();
     let earlier_predecessor = earlier_admission.and_then(|(_, admission)| admission.joiner.replaces);
-    joiner.replaces = replaced_ids.last().copied().or(earlier_predecessor);
+    joiner.replaces = direct_predecessor.or(earlier_predecessor);
     if let Some((&joiner_id, admission)) = earlier_admission {
         // The admission keeps the token that has opened it.
         joiner.token = admission.joiner.token;
@@ -273,7 +275,7 @@ fn append_enrollment_change(cx: &mut Context, change: Change) -> Result<Enrollme
         return Ok(EnrollmentResponse::Done);
     }
     cx.propose_control_entry(ControlEntry::Enroll(Box::new(change)));
-    // `has_applied_voting_decisions` is now false until this entry is applied, so the next change waits for it.
+    // The entry counts as a decision about which members vote, so the next change waits until it is applied.
     cx.last_decision_index = cx.last_index();
     Ok(EnrollmentResponse::Pending)
 }
@@ -299,7 +301,8 @@ pub(super) fn review_enrollment(cx: &mut Context, continuously_active_members: &
     let _ = append_enrollment_change(cx, change);
 }
 
-/// Returns a joiner that has become a member, and whose predecessors have all returned, or have left it their replicas.
+/// Returns a joiner that has become a member, and each of whose predecessors has either returned, or is removed and has handed
+/// over its replicas.
 fn completed_joiner(
     cx: &Context,
     membership: &Membership,
@@ -352,7 +355,8 @@ fn is_tick_due(cx: &Context) -> bool {
     let now = cx.cluster_time().elapsed();
     let logged_time = cx.cluster_state.time().elapsed();
     let mut token_expiries = cx.cluster_state.enrollment().valid_token_expiries(logged_time);
-    token_expiries.any(|expires_at| expires_at <= now) || logged_time.saturating_add(TICK_INTERVAL) <= now
+    let has_token_expired = token_expiries.any(|expires_at| expires_at <= now);
+    has_token_expired || logged_time.saturating_add(TICK_INTERVAL) <= now
 }
 
 /// Returns whether a node hosts a partition that has no in-sync replica on any other node.
