@@ -63,6 +63,7 @@ impl HttpEndpoint {
         let listener = TcpListener::from(socket);
         listener.set_nonblocking(true)?;
         let exporter = EXPORTER.get_or_init(Exporter::install).clone();
+        // Registers the help texts of all metrics.
         meter::describe();
         Ok(HttpEndpoint { address, listener, exporter })
     }
@@ -96,6 +97,7 @@ impl HttpEndpoint {
         let listener = tokio::net::TcpListener::from_std(self.listener)?;
         let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
+            // The semaphore is never closed.
             let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return Ok(()) };
             let Ok((stream, _)) = listener.accept().await else {
                 sleep(ACCEPT_BACKOFF).await;
@@ -132,6 +134,7 @@ async fn respond(
     })
 }
 
+/// Returns the response to a probe, which has succeeded if `failure_reason` is `None`.
 fn probe_response(failure_reason: Option<String>) -> Response<Full<Bytes>> {
     match failure_reason {
         None => text_response(StatusCode::OK, TEXT_CONTENT_TYPE, "OK\n".to_owned()),
@@ -148,17 +151,19 @@ fn text_response(status: StatusCode, content_type: &'static str, text: String) -
     response
 }
 
-/// Checks that the node is ready. The error is the reason for the response.
+/// Checks that the node is ready. The error is the text of the 503 response.
 async fn check_ready(node: &Handle) -> Result<(), String> {
     let health = request_health(node).await?;
     health.ready.map_err(|reason| reason.to_string())
 }
 
-/// Asks the node for its health. The error is the reason for the response.
+/// Asks the node for its health. The error is the text of the 503 response.
 async fn request_health(node: &Handle) -> Result<Health, String> {
     match timeout(HEALTH_TIMEOUT, node.request(Caller::Operator, NodeRequest::Health.into())).await {
         Ok(reply) => {
-            reply.as_ref().and_then(Health::from_reply).ok_or_else(|| "the node has stopped".to_owned())
+            // A node that has stopped gives no reply.
+            let health = reply.as_ref().and_then(Health::from_reply);
+            health.ok_or_else(|| "the node has stopped".to_owned())
         }
         Err(_) => Err(format!("the node has not answered for {} s", HEALTH_TIMEOUT.as_secs())),
     }

@@ -9,6 +9,9 @@
 //!
 //! An application that discovers members by other means reports them with [`Input::Met`](super::Input::Met). They are
 //! contacted like seeds.
+//!
+//! A [`Card`] is the record of a member with its inline metadata. Joins share the random stream `rngs.heal` with the healing of
+//! network partitions.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -77,6 +80,7 @@ impl Swim {
             Lifecycle::Joining => {
                 let candidate_addresses = seed.sample_lost_addresses(&self.table, &mut self.rngs.heal);
                 for address in candidate_addresses {
+                    // Any member at this address may answer.
                     self.send_join_request(Target { id: None, address });
                 }
             }
@@ -113,7 +117,7 @@ impl Swim {
         self.card(MemberIndex::OWN)
     }
 
-    /// Returns the [`Card`] of a member: its record, and its metadata if that is short enough to be sent inline.
+    /// Returns the card of a member. Its metadata is empty unless it is known, and short enough to be sent inline.
     pub(super) fn card(&self, index: MemberIndex) -> Card {
         let record = self.table.record(index);
         let metadata = if index == MemberIndex::OWN {
@@ -128,12 +132,13 @@ impl Swim {
     ///
     /// A record is outdated if an accusation has raised the member's epoch, and the record for that epoch has not arrived.
     pub(super) fn card_if_current(&self, index: MemberIndex) -> Option<Card> {
-        (!self.table.entry(index).is_record_outdated).then(|| self.card(index))
+        if self.table.entry(index).is_record_outdated { None } else { Some(self.card(index)) }
     }
 
-    /// Applies a card as an Alive claim. The flags are those of [`Swim::apply_alive`].
+    /// Applies a card as an Alive claim. `is_first_hand` says that the member has sent its own card. With `should_gossip`, an
+    /// accepted claim is passed on to other members.
     pub(super) fn apply_card(&mut self, card: &Card, is_first_hand: bool, should_gossip: bool) {
-        let metadata = (!card.metadata.is_empty()).then_some(card.metadata.as_slice());
+        let metadata = if card.metadata.is_empty() { None } else { Some(card.metadata.as_slice()) };
         self.apply_alive(&card.record, metadata, is_first_hand, should_gossip);
     }
 
@@ -168,7 +173,8 @@ impl Swim {
         Answer::Welcome { cards, known: previous_epoch_and_boot }
     }
 
-    /// Processes the answer to a join request.
+    /// Processes the answer to a join request. `previous_epoch_and_boot` describes an earlier process with this member's ID, if the
+    /// responder knows one.
     pub(super) fn handle_welcome(
         &mut self,
         responder: Target,
@@ -187,6 +193,7 @@ impl Swim {
             let should_gossip = false;
             self.apply_card(card, is_first_hand, should_gossip);
         }
+        // Announce this member by gossip, and learn of the remaining members from the responder.
         self.broadcasts.enqueue(&self.table, MemberIndex::OWN);
         self.start_sync(responder);
     }

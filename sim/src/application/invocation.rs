@@ -26,7 +26,10 @@ impl Invocation {
     pub(super) fn current(caller: &Location<'_>) -> Invocation {
         let executable = env::current_exe().unwrap_or_default();
         // libtest and nextest give a thread the name of its test. The thread "main" runs no test.
-        let test_name = thread::current().name().filter(|name| *name != "main").map(str::to_owned);
+        let test_name = match thread::current().name() {
+            Some("main") | None => None,
+            Some(thread_name) => Some(thread_name.to_owned()),
+        };
         Invocation::new(&executable, test_name, env::var("CARGO_PKG_NAME").ok(), Path::new(caller.file()))
     }
 
@@ -62,7 +65,7 @@ impl Invocation {
             (None, ..) => shell_quote(&executable.to_string_lossy()),
         };
         let name = test_name.unwrap_or_else(|| cargo_target.to_owned());
-        // Use Cargo's `target` directory if there is one.
+        // Use Cargo's `target` directory if there is one, and the temporary directory otherwise.
         let output_root = profile_directory.and_then(Path::parent).map_or_else(env::temp_dir, Path::to_owned);
         let directory_name = name
             .replace("::", ".")
@@ -102,7 +105,7 @@ fn profile_directory(executable: &Path) -> Option<&Path> {
     }
 }
 
-/// Returns the flag that selects a profile, with a leading space. It is empty for the default profile.
+/// Returns the flag of `cargo test` that selects a profile, with a leading space. It is empty for the default profile.
 fn profile_flag(profile_directory: &Path) -> String {
     match &*profile_directory.file_name().unwrap_or_default().to_string_lossy() {
         "debug" => String::new(),
@@ -188,6 +191,7 @@ pub(super) fn selected_plan() -> Option<(PathBuf, String)> {
 
 /// Decodes UTF-8 or UTF-16. A plan is ASCII, so it is enough to drop the zero bytes and the byte order mark of UTF-16.
 fn decode_plan_text(mut bytes: Vec<u8>) -> String {
+    // Each byte is dropped on its own, so both byte orders work.
     const BYTE_ORDER_MARK: [u8; 2] = [0xfe, 0xff];
     bytes.retain(|byte| *byte != 0 && !BYTE_ORDER_MARK.contains(byte));
     String::from_utf8_lossy_owned(bytes)

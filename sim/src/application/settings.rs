@@ -1,4 +1,6 @@
 //! The settings of a simulation, and the configuration of its nodes in one run.
+//!
+//! Nodes are numbered from 1, and each runs on the host with the same number.
 
 use core::time::Duration;
 use std::net::{IpAddr, Ipv4Addr};
@@ -29,7 +31,7 @@ pub(super) type Configure = Arc<dyn Fn(&mut Config) + Send + Sync>;
 /// What all runs of a test have in common.
 #[derive(Clone)]
 pub(super) struct Settings {
-    /// Number of the hosts that can have a node.
+    /// Number of nodes, whether they run or not.
     pub(super) node_count: u64,
     /// Applied in this order to the initial configuration of each node.
     pub(super) config_changes: Vec<Configure>,
@@ -44,6 +46,7 @@ pub(super) struct Settings {
 }
 
 impl Settings {
+    /// Returns whether the clocks and the entropy of the standard library are simulated.
     pub(super) fn has_seeded_std(&self) -> bool {
         self.install_system.is_some()
     }
@@ -83,10 +86,11 @@ impl Settings {
         let election_min = timings.iter().map(|timing| timing.election_timeout.start).min();
         let election_max = timings.iter().map(|timing| timing.election_timeout.end).max();
         let heartbeat_min = timings.iter().map(|timing| timing.heartbeat_interval).min();
-        // The bounds are `None` only in a simulation without nodes. The heartbeat is at least 1, because a checker divides by it.
+        // The bounds are `None` only in a simulation without nodes.
         Shape {
             election_min: to_millis(election_min.unwrap_or_default()),
             election_max: to_millis(election_max.unwrap_or_default()),
+            // At least 1 ms, because a checker divides by it.
             heartbeat: to_millis(heartbeat_min.unwrap_or_default()).max(1),
             ..default_shape(self.node_count)
         }
@@ -115,7 +119,7 @@ pub(super) fn default_shape(node_count: u64) -> Shape {
         nodes: node_count,
         // A placeholder. It is not 0, because a checker divides by it.
         heartbeat: 1,
-        // The ranges of the latencies.
+        // The minimum and the maximum of each latency.
         message_micros: (200, 3000),
         write_micros: (500, 4000),
         // One write in 50 takes up to 30 ms.

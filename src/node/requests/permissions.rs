@@ -1,4 +1,7 @@
 //! Checks proposals, queries and requests for records against the access policy. See [`access`](crate::access).
+//!
+//! `cx.access.policy` is the *logged* policy, which includes the changes that are not applied yet. `cx.cluster_state` has the
+//! *applied* policy. A *restricted* caller may do only what its grants allow.
 
 use core::hash::Hasher as _;
 
@@ -38,6 +41,7 @@ impl Submitted {
             Some(topic) if is_restricted && cx.metadata().topic(topic).is_none() => {
                 Err(Refusal::TopicUnknown(topic))
             }
+            // Validates the command against the applied metadata.
             Some(_) | None => cx.metadata().judge(command),
         };
         match validation {
@@ -77,6 +81,7 @@ fn check_restricted_proposal(
     authorize: Authorize<'_>,
 ) -> Result<(), Rejection> {
     let has_unapplied_version = cx.applied < cx.access.last_activation_index;
+    // `Once` is a command in a session. An empty one renews the session, or ends it if its number is `Ticket::END`.
     match proposal {
         Proposal::Once { ticket: Ticket { session, number: Ticket::END, .. }, .. }
             if cx.cluster_state.session_table().lacks_owner(*session) =>
@@ -120,6 +125,7 @@ pub(in crate::node) fn grants_of<'a>(
     sender: &Sender,
 ) -> Option<&'a [Grant]> {
     let Caller::Node(node) = sender.principal.role() else { return policy.grants_of(&sender.principal) };
+    // If anonymous clients are unrestricted, so is every node.
     let anonymous_grants = policy.grants_of(&Caller::Client.into())?;
     let is_or_was_member = node == cx.config.id || cx.was_ever_member(node);
     if is_or_was_member { None } else { Some(anonymous_grants) }
@@ -136,7 +142,7 @@ fn target_topic(command: &Command) -> Option<TopicId> {
     }
 }
 
-/// Returns whether a command names a topic, a partition or an epoch that the metadata may not have reached.
+/// Returns whether a command names a topic, a partition or an epoch that may only exist in entries that are not applied yet.
 fn is_ahead_of_metadata(cx: &Context, command: &Command) -> bool {
     if let Command::StartReassignment { partition, epoch, .. }
     | Command::CancelReassignment { partition, epoch } = command
@@ -201,7 +207,7 @@ impl TopicAccess {
         }
     }
 
-    /// Returns the access that one request in an exchange needs.
+    /// Returns the access that a *question* needs: one request in an *exchange*, which is a batch of requests for partitions.
     pub(in crate::node) fn of_question(question: &Question) -> TopicAccess {
         if question.is_from_producer() {
             TopicAccess::Produce

@@ -43,17 +43,19 @@ impl Partition {
             replicas: vec![survivor],
             reassignment: None,
             in_sync: Vec::new(),
+            // The eligible leader replicas (ELR) of KIP-966, and the last known ELR.
             eligible: if has_replica { vec![survivor] } else { Vec::new() },
             doubted: Vec::new(),
             leader: None,
             leader_epoch: LeaderEpoch::new(recovery_index.value()),
             epoch: PartitionEpoch::new(recovery_index.value()),
-            // Electing a partial replica is an unclean election.
+            // The flag marks the winner of an unclean election, and electing a partial replica is such an election.
             is_recovering: match holding {
                 Holding::Complete => self.is_recovering,
                 Holding::Partial => true,
                 Holding::Nothing => false,
             },
+            // The cause of the leader change.
             why: Why::Reassigned,
         };
     }
@@ -113,6 +115,7 @@ impl Metadata {
             let record = NodeRecord {
                 // Boot IDs start over in a restored data directory. With the lowest one here, no process looks stale.
                 boot: BootId::default(),
+                // The version of a record is the index of its last change.
                 changed: recovery_index,
                 // This keeps the survivor's replicas eligible when it registers again. They are the only ones left.
                 is_durable: true,
@@ -128,6 +131,7 @@ impl Metadata {
                 partition.keep_only_survivor(recovery_index, survivor);
             }
         }
+        // A rebalancing plan would move replicas between the lost nodes.
         state.plan = None;
         *self = Metadata::from_state(state);
     }

@@ -5,7 +5,8 @@
 //! [`PlacementTable::racks`].
 //!
 //! A *recipient* is a node that [takes](PlanNodeState::Takes) new replicas. An *unavailable* node only
-//! [keeps](PlanNodeState::Keeps) the ones that it has, and the later steps of the planner do not change its slots.
+//! [keeps](PlanNodeState::Keeps) the ones that it has, and the later steps of the planner do not change its slots. A *leaving*
+//! node [loses](PlanNodeState::Leaves) all of its replicas.
 
 use core::cmp::Ordering;
 use core::ops::Range;
@@ -26,6 +27,9 @@ pub(super) const NO_NODE: u32 = u32::MAX;
 /// The [rack cap](Row::rack_cap) that means no limit.
 pub(super) const NO_RACK_CAP: u32 = u32::MAX;
 
+/// The [capacity](NodeInfo::capacity) that means no limit.
+const UNLIMITED_CAPACITY: u64 = u64::MAX;
+
 /// Returns `dividend / divisor` as a fixed-point number with 32 fractional bits, so that ratios compare without floats.
 pub(super) fn fixed_point_ratio(dividend: impl Into<u128>, divisor: impl Into<u128>) -> u128 {
     (dividend.into() << 32) / divisor.into()
@@ -40,7 +44,7 @@ pub(super) struct NodeInfo {
     /// Index in [`PlacementTable::racks`].
     pub(super) rack: usize,
     pub(super) state: PlanNodeState,
-    /// Maximum number of replicas on the node, or `u64::MAX` if there is no limit.
+    /// Maximum number of replicas on the node, or `UNLIMITED_CAPACITY`.
     pub(super) capacity: u64,
     /// Number of replicas on the node that are not part of the plan.
     pub(super) external_load: u64,
@@ -165,7 +169,8 @@ impl<'a> PlacementTable<'a> {
         let mut previous_partition: Option<PartitionId> = None;
         let mut topic_index = 0;
         for placement_index in placement_order.iter().copied() {
-            let Placement { partition, key, factor, replicas } = &self.placements[placement_index];
+            let Placement { partition, key: partition_hash, factor, replicas } =
+                &self.placements[placement_index];
             if previous_partition == Some(*partition) {
                 return Err(PlanError::PartitionTwice(*partition));
             }
@@ -189,7 +194,7 @@ impl<'a> PlacementTable<'a> {
             let initial_end = to_index(self.initial_replicas.len())?;
             self.rows.push(Row {
                 placement_index,
-                partition_hash: *key,
+                partition_hash: *partition_hash,
                 topic_index,
                 slots: 0..0,
                 initial_replicas: initial_start..initial_end,
@@ -252,6 +257,7 @@ impl<'a> PlacementTable<'a> {
                 self.is_recipient(node) && self.count_in_rack(slots, rack) > self.rack_cap_for(row, rack)
             };
             let candidates = slots.iter().copied().filter(|node| exceeds_factor || exceeds_rack_cap(*node));
+            // `true` sorts after `false`, so the maximum is the node to drop first.
             let dropped_node = candidates.max_by(|a, b| {
                 let by_rack_excess = exceeds_rack_cap(*a).cmp(&exceeds_rack_cap(*b));
                 let is_unavailable = |node: u32| !self.is_recipient(node);
@@ -460,6 +466,7 @@ fn index_nodes(plan_nodes: &[PlanNode]) -> Result<(Vec<NodeInfo>, Vec<Rack>), Pl
     sorted_nodes.sort_by_key(|plan_node| plan_node.id);
     let rack_names: BTreeSet<&str> =
         plan_nodes.iter().filter_map(|plan_node| plan_node.rack.as_deref()).collect();
+    // The name of a rack is hashed like the ID of a node.
     let empty_rack = |name: &str| Rack { hash: hash::node(name), recipients: Vec::new(), node_count: 0 };
     let mut racks: Vec<Rack> = rack_names.iter().map(|name| empty_rack(name)).collect();
     let pseudo_rack = racks.len();
@@ -488,7 +495,7 @@ fn index_nodes(plan_nodes: &[PlanNode]) -> Result<(Vec<NodeInfo>, Vec<Rack>), Pl
             weight: plan_node.weight,
             rack,
             state: plan_node.standing,
-            capacity: plan_node.capacity.map_or(u64::MAX, u64::from),
+            capacity: plan_node.capacity.map_or(UNLIMITED_CAPACITY, u64::from),
             external_load: plan_node.burden,
         });
     }
@@ -512,7 +519,8 @@ impl NodeLookup {
         let ids: Vec<NodeId> = nodes.iter().map(|node_info| node_info.id).collect();
         let greatest_id = ids.last().map_or(0, |id| id.value());
         let mut index_by_id = Vec::new();
-        if greatest_id / NodeLookup::SPARSENESS_MAX <= to_u64(ids.len()) {
+        let are_ids_dense = greatest_id / NodeLookup::SPARSENESS_MAX <= to_u64(ids.len());
+        if are_ids_dense {
             index_by_id.resize(to_usize(greatest_id) + 1, NO_NODE);
             for (id, node_index) in ids.iter().zip(0..) {
                 index_by_id[to_usize(id.value())] = node_index;

@@ -72,6 +72,7 @@ impl Issuer {
         }
         // Each search below starts from the end, and so finds the match that expires last.
         certificates.sort_by_key(expiry_unix_secs);
+        // The position in `certificates` of the next link of the chain: first the key's certificate, then each one's issuer.
         let mut next_position =
             certificates.iter().rposition(|certificate| matches_private_key(certificate, &key));
         let mut chain = Vec::new();
@@ -85,6 +86,7 @@ impl Issuer {
             chain.push(certificate);
         }
         let issuing_ca = chain.first().ok_or(IssuerError::NoCertificate)?;
+        // A root needs no basic constraint, because peers trust it directly.
         let is_ca =
             is_self_signed(issuing_ca) || parse_certificate(issuing_ca).is_some_and(|parsed| parsed.is_ca());
         if !is_ca {

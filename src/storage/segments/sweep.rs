@@ -109,8 +109,9 @@ impl SegmentLog {
         let mut search_from = FIRST_SEGMENT_NUMBER;
         while let Some(segment_number) = next_segment_number(&extents_by_segment, search_from) {
             search_from = segment_number;
-            let older_count = self.full_segments.partition_point(|segment| segment.number < segment_number);
-            let segment = self.full_segments.get(older_count).copied().unwrap_or_else(|| self.current.info());
+            let position = self.full_segments.partition_point(|segment| segment.number < segment_number);
+            // A number after those of all full segments is that of the current segment.
+            let segment = self.full_segments.get(position).copied().unwrap_or_else(|| self.current.info());
             let scanned_segment = self.load_and_scan(&segment)?;
             // The next extent of a log may be in this segment again.
             while let Some(extents) = extents_by_segment.remove(&segment_number) {
@@ -134,7 +135,7 @@ impl SegmentLog {
     /// Reads a segment, and finds its batches. Only an I/O error fails; damage is reported in the result.
     fn load_and_scan(&self, segment: &SegmentInfo) -> Result<ScannedSegment, StorageError> {
         let name = segment_name(segment.number);
-        let place = self.folder.place();
+        let directory = self.folder.place();
         let mut loaded_segment = match LoadedSegment::load_with_bad_blocks_zeroed(
             &*self.folder,
             segment.number,
@@ -144,7 +145,7 @@ impl SegmentLog {
             Err(SegmentError::Io(error)) => return Err(self.storage_error(&error)),
             Err(error @ (SegmentError::OtherOwner | SegmentError::Header(_) | SegmentError::Damaged(_))) => {
                 return Ok(ScannedSegment {
-                    damage: Some(error.into_storage_error(&place, segment.number)),
+                    damage: Some(error.into_storage_error(&directory, segment.number)),
                     ..ScannedSegment::default()
                 });
             }
@@ -161,7 +162,7 @@ impl SegmentLog {
         });
         positions.corrections = loaded_segment.corrections;
         let damage = first_damage_offset.map(|offset| StorageError::Damaged {
-            place,
+            place: directory,
             record: format!("{name} at byte {offset}"),
             reason: "the record there is missing or damaged, but later records exist".to_owned(),
         });
@@ -188,11 +189,11 @@ impl ScannedSegment {
                 let payload = match self.file_bytes.get(entry.records.range()) {
                     // A copy, so that a batch which the visitor keeps does not hold the whole segment.
                     Some(bytes) if records::is_sound(bytes) => Bytes::copy_from_slice(bytes),
-                    // The payload is damaged, so the batch becomes a placeholder.
+                    // The payload is cut off or fails its checksum, so the batch becomes a placeholder.
                     Some(_) | None => Bytes::new(),
                 };
                 let mut batch = entry.batch(payload);
-                // A placeholder must not cover records before `next_offset`. They may have been repaired, and visited at their new place.
+                // A placeholder must not cover records before `next_offset`. They may have been repaired, and visited in another segment.
                 if is_placeholder(&batch) && batch.first < next_offset {
                     batch = placeholder_batch(next_offset..batch.end(), extent.epoch);
                 }

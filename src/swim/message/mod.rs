@@ -21,6 +21,9 @@
 //!     51         body, then updates until the end: type (1 byte), length (1 byte), payload
 //! ```
 //!
+//! An [`Epoch`] is SWIM's incarnation number, extended by a *generation*: the start time of the member. The *boot number* tells
+//! two processes with the same ID apart.
+//!
 //! The body and each update carry their length. So a reader can skip an unknown type of update, and a
 //! later minor version can append fields to a known one. A datagram of an unknown major version is rejected as
 //! a whole, and answered with the supported versions. A datagram is parsed completely before any of it is
@@ -68,6 +71,7 @@ const UPDATE_ALIVE_V6: u8 = 1;
 const UPDATE_SUSPECT: u8 = 2;
 const UPDATE_DEAD: u8 = 3;
 const UPDATE_LEFT: u8 = 4;
+const LAST_KNOWN_UPDATE_TYPE: u8 = UPDATE_LEFT;
 
 /// Bit of [`Header::is_settled`] in the flags.
 const FLAG_SETTLED: u8 = 1;
@@ -347,6 +351,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// The slow path of `varint`, for up to five bytes.
     fn long_varint(&mut self) -> Result<u32, Malformed> {
         let mut value = 0_u64;
         for shift in [0, 7, 14, 21, 28] {
@@ -425,7 +430,7 @@ impl<'a> Reader<'a> {
     fn next_update(&mut self, base_generation: u32) -> Result<Option<Update<'a>>, Malformed> {
         let [update_type, payload_length] = self.array()?;
         let payload = self.take(usize::from(payload_length))?;
-        if update_type > UPDATE_LEFT {
+        if update_type > LAST_KNOWN_UPDATE_TYPE {
             return Ok(None);
         }
         Reader::new(payload).update_payload(update_type, base_generation).map(Some)
@@ -442,9 +447,10 @@ impl<'a> Reader<'a> {
                 let zone = u16::try_from(self.varint()?).map_err(|_| Malformed::Update)?;
                 let metadata_version = self.varint()?;
                 let has_metadata = metadata_version != NO_METADATA_VERSION;
+                // Without metadata, the hash is not sent, and is 0 in the record.
                 let metadata_hash = if has_metadata { u32::from_le_bytes(self.array()?) } else { 0 };
                 // Inline metadata takes the rest of the update.
-                let metadata = (has_metadata && !self.rest.is_empty()).then_some(self.rest);
+                let metadata = if has_metadata && !self.rest.is_empty() { Some(self.rest) } else { None };
                 let record = Record { id, epoch, address, boot, zone, metadata_version, metadata_hash };
                 Update::Alive { record, metadata }
             }

@@ -1,7 +1,8 @@
 //! Draws the [conditions](super::conditions) of a run.
 //!
-//! A value that is repeated in a list of choices is more likely. [`Shape`] documents each field that is set here. A
-//! *knob* is an internal limit of the library that only the simulator can lower.
+//! A value that is repeated in a list of choices is more likely. [`Shape`] documents each field that is set here; its times
+//! are in milliseconds unless their names say otherwise. A *knob* is an internal limit of the library that only the simulator
+//! can lower.
 
 use core::num::NonZeroU16;
 use core::ops::{Range, RangeInclusive};
@@ -54,6 +55,8 @@ const PARTITION_KNOBS: [(Knob, RangeInclusive<u64>); 3] = [
 /// Time for which the clients with restricted permissions get no new certificate.
 const CERTIFICATE_LAPSE_SECONDS: u64 = 4;
 
+/// The value of `Shape::certificate_seconds` for certificates that do not expire.
+const NO_EXPIRY: u16 = 0;
 /// The value of `Shape::link_kbits` for links without a limit.
 const UNLIMITED_KBITS: u64 = 0;
 /// Bandwidth of the slowest links, in kbit/s.
@@ -65,10 +68,12 @@ impl Shape {
         use super::conditions::Program::{Ledger, LedgerUpgrade, Map, MapUpgrade};
         self.program =
             *pick(rng, &[Ledger, Ledger, Ledger, Ledger, LedgerUpgrade, LedgerUpgrade, MapUpgrade, Map]);
+        // The longest time for which a node is descheduled after a step.
         self.stall_micros = *pick(rng, &[0, 1000, 5000, 30_000]);
         // Whether an idle store compacts itself.
         self.tidies = rng.chance(1, 2);
         if self.has_upgrade() && rng.chance(1, 2) {
+            // The nodes start at an earlier feature level. The upper bound of `between` is exclusive.
             let any_earlier_level = rng.between(FEATURE_LEVEL_FIRST.into(), FEATURE_LEVEL.into());
             // The previous level is the most likely, because most upgrades start from the last release.
             self.old_level = if rng.chance(1, 2) {
@@ -93,9 +98,11 @@ impl Shape {
         let client_timeout_ms = self.patience;
         let tolerates_very_slow_writes = self.slow_write_in >= 20 && client_timeout_ms >= 2000;
         if rng.chance(1, 10) && tolerates_very_slow_writes {
+            // The maximum latency of a slow write.
             self.slow_write = 900;
         }
         if self.has_partitions() && rng.chance(1, 5) {
+            // Either the traffic through the Raft log or that of the partitions pauses until the faults end.
             let traffic = *pick(rng, &[Traffic::Log, Traffic::Log, Traffic::Records]);
             let start_ms = rng.between(self.faults_until / 3, self.faults_until / 2);
             self.rest = Some(WorkloadPause { traffic, from: start_ms, until: self.faults_until });
@@ -111,23 +118,26 @@ impl Shape {
         if rng.chance(1, 4) {
             self.slow_down_dns();
         }
+        // Whether DNS also returns stale addresses.
         self.stale_names = rng.chance(1, 4);
         self.renews_certificates = rng.chance(1, 4);
-        // A lifetime of 0 means that the certificates do not expire.
-        self.certificate_seconds = *pick(rng, &[0, 0, 0, 6, 8, 16]);
+        self.certificate_seconds = *pick(rng, &[NO_EXPIRY, NO_EXPIRY, NO_EXPIRY, 6, 8, 16]);
     }
 
     /// Draws the optional features of the nodes, and the clients and operators that use them.
     pub(super) fn draw_features(&mut self, rng: &mut Stream, kind: Kind, world: WorldKind) {
+        // The pure world drives sans-IO nodes, without QUIC.
         let is_pure = world == WorldKind::Pure;
+        let uses_production_defaults = self.has_defaults;
         self.has_custom_driver = is_pure && rng.chance(3, 4);
-        self.lease_reads = rng.chance(2, 5) && !self.has_defaults;
+        self.lease_reads = rng.chance(2, 5) && !uses_production_defaults;
         self.without_gossip_seeds = rng.chance(1, 4);
         self.gossips_at_wildcard = is_pure && rng.chance(1, 8);
         self.backs_up = is_pure && rng.chance(1, 6);
         self.has_priorities = rng.chance(1, 5);
         self.is_monitored = true;
-        let can_add_joiner = matches!(kind, Kind::Short | Kind::Lasting | Kind::Long) && self.newcomers > 0;
+        let has_joining_nodes = self.newcomers > 0;
+        let can_add_joiner = matches!(kind, Kind::Short | Kind::Lasting | Kind::Long) && has_joining_nodes;
         // Whether an operator adds a joining node to the members, instead of the node asking for it alone.
         self.adds_by_hand = can_add_joiner && rng.chance(1, 6);
         if !self.is_large() {
@@ -139,7 +149,7 @@ impl Shape {
             self.restricts = rng.chance(1, 5);
             self.suspends_access = self.restricts && rng.chance(2, 3);
         }
-        self.has_noisy_neighbor = !is_pure && !self.has_defaults && rng.chance(1, 5);
+        self.has_noisy_neighbor = !is_pure && !uses_production_defaults && rng.chance(1, 5);
     }
 
     /// Returns a knob whose value is lower than any that a seed draws, and that minimum.
@@ -182,7 +192,7 @@ impl Shape {
                 waiting: *pick(rng, &[24, 8192]),
             });
         }
-        // This limit is lowered half as often as the others.
+        // The limit of the compacted entries that stay in memory is lowered half as often as the others.
         if rng.chance(chance_in_tenths, 20) {
             self.retained_bytes = 2000;
         }
@@ -215,16 +225,16 @@ impl Shape {
     /// Returns the seconds of the run in which the clients with restricted permissions get no new certificate, so that their
     /// certificates expire. Returns `None` if the run has no such period.
     pub(crate) fn certificate_lapse(&self) -> Option<Range<u64>> {
-        let has_expiring_certificates = self.certificate_seconds > 0;
+        let has_expiring_certificates = self.certificate_seconds != NO_EXPIRY;
         if !self.suspends_access || !has_expiring_certificates {
             return None;
         }
         let start_ms = match self.trial {
-            // In a liveness mode, the lapse falls into the period in which every call is checked.
+            // A trial checks the liveness of every call. The lapse falls into the period of these checks.
             Some(Trial::Lasting) => self.faults_until + self.recovery_bound_ms(),
             Some(Trial::Graceful) => self.faults_until + 1000,
             // Otherwise, it is centered in the fault phase, with a second to spare.
-            None => self.faults_until.saturating_sub(5000) / 2,
+            None => self.faults_until.saturating_sub((CERTIFICATE_LAPSE_SECONDS + 1) * 1000) / 2,
         };
         let first_second = start_ms / 1000;
         Some(first_second..first_second + CERTIFICATE_LAPSE_SECONDS)

@@ -31,8 +31,8 @@ const CALLING_MEMBER: u64 = 1;
 
 /// The lowest request ID that a caller must not use.
 const RESERVED_ID_MIN: u64 = 1 << 63;
-/// A reserved request ID near the end of the range that carries the results of jobs.
-const HIGH_JOB_ID: u64 = (3 << 62) - 2;
+/// A reserved request ID near the end of those that carry the results of jobs, whose two highest bits are `0b10`.
+const HIGH_JOB_ID: u64 = (0b11 << 62) - 2;
 
 /// Draws a request for a node, and says what the reply must be.
 type Generator = fn(&mut World, NodeId) -> (Request, Expected);
@@ -144,12 +144,14 @@ pub(super) fn flood_with_clients(world: &mut World, node: NodeId) {
     }
     let recent_number = world.rng.between(CLIENT_COUNT - RECENT_CLIENT_COUNT, CLIENT_COUNT - 1);
     let request = envelope::has_seen_request(&Revocation::Name(numbered_client(recent_number)));
-    world.submit(node, Caller::Operator.into(), request, expect_seen(true));
+    let is_seen = true;
+    world.submit(node, Caller::Operator.into(), request, expect_seen(is_seen));
 }
 
-/// Sends 18 commands with answers of 1 MiB each, which exceeds the 16 MiB that a node produces in one turn.
+/// Sends commands with answers of 1 MiB each, which together exceed the 16 MiB that a node produces in one turn.
 pub(super) fn flood_with_large_answers(world: &mut World, node: NodeId) {
-    for _ in 0..18 {
+    const COMMAND_COUNT: usize = 18;
+    for _ in 0..COMMAND_COUNT {
         let request = Request::Propose(Proposal::Command(LARGE_ANSWER_COMMAND.into()));
         world.submit(node, Caller::Operator.into(), request, Expected::Anything);
     }
@@ -182,7 +184,8 @@ fn put(world: &mut World, _: NodeId) -> (Request, Expected) {
     let command = kv::Command::Put { key, value: unique_number.to_string().into() }.encode();
     let expected = Expected::Outcome(command.clone());
     let proposal = match world.checker.sessions.last() {
-        // The ticket's sequence number must not collide with those that `World::random_request` draws.
+        // The sequence number must not collide with those that `World::random_request` draws. `oldest` acknowledges the answers
+        // to all commands below it.
         Some(&session) => Proposal::Once {
             ticket: Ticket { session, number: REUSED_TICKET_COUNT + unique_number, oldest: unique_number },
             command,
@@ -215,7 +218,8 @@ fn exchange(world: &mut World, node: NodeId) -> (Request, Expected) {
         };
     let tag = *pick(&mut world.rng, &[envelope::READ_EXCHANGE, envelope::WRITE_EXCHANGE]);
     let is_produce = matches!(partition_request, PartitionRequest::Produce(_));
-    let does_tag_match = is_produce == (tag == envelope::WRITE_EXCHANGE);
+    let is_tagged_as_write = tag == envelope::WRITE_EXCHANGE;
+    let does_tag_match = is_produce == is_tagged_as_write;
     let question_id = world.processes.last_request_id;
     let leader_epoch = LeaderEpoch::new(world.rng.below(3));
     let questions = vec![(question_id, partition, leader_epoch, Question::Plain(partition_request))];
@@ -245,14 +249,17 @@ fn create_topic(world: &mut World, _: NodeId) -> (Request, Expected) {
 /// Draws a request for diagnosis or maintenance.
 fn inspect(world: &mut World, node: NodeId) -> (Request, Expected) {
     let request = match world.rng.below(10) {
-        // The node has no flight recorder.
+        // `Record` asks for a flight recording, but the node has no flight recorder.
         0 => return (Request::Record, Expected::Rejection),
         1 => return (Request::Query { query: PANICKING_QUERY.into() }, Expected::Rejection),
         2 => Request::Explain { node: node_id(world.rng.between(1, NON_MEMBER)) },
         3 => Request::Metadata,
         4 => Request::snapshot(),
-        // The rate is in bytes per second, and 0 disables the scrub.
-        5 => Request::scrub_rate(if world.rng.below(2) == 0 { 0 } else { 1 << 28 }),
+        5 => {
+            let disables_scrub = world.rng.below(2) == 0;
+            let bytes_per_second = if disables_scrub { 0 } else { 256 * 1024 * 1024 };
+            Request::scrub_rate(bytes_per_second)
+        }
         6 => envelope::request(*pick(&mut world.rng, &[envelope::HEALTH, envelope::UNKNOWN]), &()),
         7 => envelope::request(envelope::AWAIT_APPLIED, &world.processes.applied_index(node).next()),
         _ => envelope::request(envelope::ACCESS, &envelope::OWN_GRANTS),
@@ -264,7 +271,9 @@ fn inspect(world: &mut World, node: NodeId) -> (Request, Expected) {
 fn export(world: &mut World, _: NodeId) -> (Request, Expected) {
     // Many requests share the ID 0, so that they continue one export. There are more IDs than a node may keep open.
     let export_id = *pick(&mut world.rng, &[0, 0, 0, 0, 1, 2, 3, 4, 5]);
-    let begin = ExportRequest::Begin { includes: LogIndex::new(world.rng.below(30)) };
+    let index_min = LogIndex::new(world.rng.below(30));
+    let begin = ExportRequest::Begin { includes: index_min };
+    // No export has as many as `u64::MAX` fragments.
     let fragment_number = *pick(&mut world.rng, &[0, 0, 1, 2, u64::MAX]);
     let read = ExportRequest::Read(fragment_number);
     let request = *pick(&mut world.rng, &[begin, begin, begin, read, read, ExportRequest::End]);
@@ -307,7 +316,7 @@ fn end_sessions(world: &mut World, _: NodeId) -> (Request, Expected) {
     // If no session was opened yet, the ID is 0, which no session has.
     let oldest_session = world.checker.sessions.first().copied().unwrap_or_default();
     let sessions = vec![oldest_session; session_count];
-    // The encoding of a `Release`: 0 ends a session at its expiry, and 1 at once.
+    // The index of a variant of `Release`: 0 ends a session at its expiry, and 1 at once.
     let release_variant = world.rng.below(2);
     let expected = if session_count > ENDED_SESSIONS_MAX { Expected::Rejection } else { Expected::Anything };
     (envelope::request(envelope::END_SESSIONS, &(sessions, release_variant)), expected)

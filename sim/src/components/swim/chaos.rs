@@ -1,5 +1,8 @@
 //! Runs a few SWIM members under random faults.
 //!
+//! A *slot* is the index of a member's host in the [`World`]. A *seed* is the random seed of a run, and a *seed member* is a member
+//! through which others join.
+//!
 //! For one minute, members crash, restart without state, pause, leave, return with a clock that was set back, join,
 //! swap addresses and change their metadata. The network loses datagrams, is partitioned and, in a quarter of the
 //! seeds, corrupts datagrams. Every step of every member is checked, and no member may report a duplicate ID. After
@@ -38,6 +41,8 @@ const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Time between two checks of whether the members agree.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Time that a member gets to leave gracefully before its process is stopped.
+const LEAVE_DURATION: Duration = Duration::from_secs(3);
 /// Maximum number of members, including those that join.
 const SLOTS_MAX: usize = 16;
 
@@ -125,6 +130,7 @@ pub fn play_tape(input: &[u8]) -> Outcome {
         [first_byte, rest @ ..] => (u64::from(*first_byte), rest),
         [] => (0, input),
     };
+    // Draws come from the tape first, and from the seeded stream once the tape is used up.
     let mut rng = Seed::new(seed).stream("chaos", 0).behind(tape);
     let violation = catch_violation(|| {
         let member_count = rng.between(3, 7);
@@ -216,7 +222,7 @@ fn run_with_clone(seed: u64, trace_hash: &mut u64) -> Option<String> {
     let original = to_usize(rng.below(member_count));
     if rng.chance(1, 2) {
         world.send_input(original, Input::Leave);
-        world.run_for(Duration::from_secs(3));
+        world.run_for(LEAVE_DURATION);
     }
     world.crash(original);
     world.run_for(Duration::from_millis(rng.between(0, 20_000)));
@@ -225,6 +231,7 @@ fn run_with_clone(seed: u64, trace_hash: &mut u64) -> Option<String> {
     world.restart(original);
     let time_to_report =
         world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, |world| !world.reported_events.is_empty());
+    // The conflict gets time to settle, in which the second member must not be fenced as well.
     world.run_for(Duration::from_secs(60));
     *trace_hash = world.trace();
     // A member that loses an ID conflict is fenced: it stops gossiping.
@@ -256,6 +263,7 @@ fn is_id_conflict(event: &Event) -> bool {
 fn run_with_partition(seed: u64, trace_hash: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("moment", 0);
     let member_count = to_usize(rng.between(30, 60));
+    // Only multiples of 8 run this scenario, so this is a quarter of them.
     let is_long = seed.is_multiple_of(32);
     let mut world = World::new(Setting::new(member_count, seed));
     world.checks_each_step = true;
@@ -324,7 +332,7 @@ fn inject_fault(world: &mut World, rng: &mut Stream) {
         }
         Fault::RejoinWithClockLag => {
             world.send_input(slot, Input::Leave);
-            world.run_for(Duration::from_secs(3));
+            world.run_for(LEAVE_DURATION);
             world.crash(slot);
             let lag_seconds = u32::try_from(rng.below(3600)).expect("an hour");
             world.restart_with_clock_lag(slot, lag_seconds);
@@ -377,7 +385,7 @@ fn knows_metadata(world: &World, swim: &Swim) -> bool {
     })
 }
 
-/// Describes the table of one member.
+/// Describes what one member knows of each member.
 fn describe_table(slot: usize, swim: &Swim) -> String {
     let mut entries = Vec::new();
     for member in swim.members() {

@@ -30,7 +30,7 @@ pub trait Shrink: Clone + PartialEq + 'static {
     /// A reduction is repeated as long as the same invariant is violated.
     const REDUCTIONS: &'static [fn(&Self) -> Option<Self>];
 
-    /// Returns the fault plan.
+    /// Returns the fault plan: each fault with its window of time.
     fn faults(&self) -> &[Window];
 
     /// Returns a mutable reference to the fault plan.
@@ -92,7 +92,7 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
         best
     }
 
-    /// Adopts the first candidate that violates the same invariant as the best scenario, and returns its index.
+    /// Replaces `best` by the first candidate that still violates the invariant, and returns that candidate's index.
     ///
     /// A candidate is `None` if its change does not apply to the best scenario.
     fn adopt_first_failing(&mut self, best: &mut Shrunk<S, V>, candidates: Vec<Option<S>>) -> Option<usize> {
@@ -113,7 +113,8 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
             }
         }
         // The iterator is lazy, so no chunk runs after the first failure.
-        let results = scenarios.chunks(self.jobs.max(1)).flat_map(self.find_failures);
+        let chunk_size = self.jobs.max(1);
+        let results = scenarios.chunks(chunk_size).flat_map(self.find_failures);
         for (scenario_index, (scenario, result)) in scenarios.iter().zip(results).enumerate() {
             best.runs += 1;
             let Some((violation, _violated_at)) = result else { continue };
@@ -190,6 +191,9 @@ fn with_halved_fault<S: Shrink>(scenario: &S, index: usize) -> Option<S> {
     let mut shorter = scenario.clone();
     let window = shorter.faults_mut().get_mut(index)?;
     let half_duration_ms = (window.ends - window.begins) / 2;
+    if half_duration_ms < FAULT_DURATION_MIN_MS {
+        return None;
+    }
     window.ends = window.begins + half_duration_ms;
-    (half_duration_ms >= FAULT_DURATION_MIN_MS).then_some(shorter)
+    Some(shorter)
 }

@@ -108,7 +108,7 @@ impl Callgrind {
         // Without `MIMALLOC_PURGE_DELAY`, a node would re-execute itself to set it, and so escape from Valgrind.
         let command_words = "env MIMALLOC_PURGE_DELAY=10000 valgrind --quiet --tool=callgrind --instr-atstart=no \
                      --compress-strings=no";
-        // Valgrind replaces `%p` with the process ID.
+        // Valgrind replaces `%p` with the process ID. `vgdb` sends the monitor commands through files with the given prefix.
         let file_options =
             [self.path_option("--callgrind-out-file=", "%p"), self.path_option("--vgdb-prefix=", "vgdb")];
         command_words.split(' ').map(OsString::from).chain(file_options).collect()
@@ -148,7 +148,9 @@ impl Callgrind {
 
     /// Returns an option whose value is a path in the directory of the profiles.
     fn path_option(&self, option: &str, name: &str) -> OsString {
-        [option.as_ref(), self.profile_dir.path().join(name).as_os_str()].into_iter().collect()
+        let mut argument = OsString::from(option);
+        argument.push(self.profile_dir.path().join(name));
+        argument
     }
 }
 
@@ -157,6 +159,7 @@ impl Callgrind {
 /// `fn=` names a function, `cfn=` one of its callees, and `calls=` the number of these calls. `totals:` has the instructions of
 /// a whole profile.
 fn parse_totals(profiles: &str) -> CallgrindCounts {
+    // A line without a number adds nothing to the sums.
     let leading_number =
         |text: &str| text.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or(0);
     let is_mimalloc = |function: &str| function.trim_start_matches('_').starts_with("mi_");
@@ -182,8 +185,8 @@ fn parse_totals(profiles: &str) -> CallgrindCounts {
 }
 
 async fn run_tool(program: &str, arguments: &[OsString]) -> Result<(), Failure> {
-    let output = Command::new(program).args(arguments).stdin(Stdio::null()).output().await;
-    let output = output.map_err(|error| Failure(format!("cannot start {program}: {error}")))?;
+    let run_result = Command::new(program).args(arguments).stdin(Stdio::null()).output().await;
+    let output = run_result.map_err(|error| Failure(format!("cannot start {program}: {error}")))?;
     if output.status.success() { Ok(()) } else { Err(tool_failure(program, &output)) }
 }
 

@@ -39,8 +39,9 @@ pub struct IssueOptions {
     addresses: Vec<PeerName>,
 }
 
-/// The file that holds the new key, and the certificate that the new one replaces.
+/// The file that was written, and the certificate that it has replaced.
 struct WrittenFile {
+    /// The file that holds the new key.
     path: PathBuf,
     /// `None` if there was no readable certificate before.
     replaced_id: Option<CertificateId>,
@@ -50,6 +51,7 @@ struct WrittenFile {
 impl IssueOptions {
     pub async fn run(&self, connection: &ConnectionOptions) -> Result<(), Failure> {
         let cluster_config = connection.read_cluster_config()?;
+        // The holder's name also determines its role.
         let name = self.name;
         let requested_expiry = SystemTime::now() + Duration::from_secs(self.ttl);
         let credentials = self.issue(connection, &cluster_config, requested_expiry)?;
@@ -174,6 +176,7 @@ impl IssueOptions {
         credentials: &Credentials,
     ) -> Result<WrittenFile, Failure> {
         let has_client_file_options = self.out.is_some() || !self.addresses.is_empty();
+        // The paths of the files that the node starts with.
         let tls = if let Some(node_file) = &cluster_config.node_file
             && self.name.role() == Caller::Node(node_file.settings.node_id)
             && !has_client_file_options
@@ -186,7 +189,7 @@ impl IssueOptions {
                 self.name
             )));
         };
-        // If the certificate and the key have separate files, `write` puts nothing else into them, so CAs there would be lost.
+        // If the certificate and the key have separate files, `Credentials::write` puts nothing else into them, so CAs there would be lost.
         let has_separate_key_file = tls.cert != tls.key;
         let is_ca_file_overwritten = tls.ca == tls.cert || tls.ca == tls.key;
         if has_separate_key_file && is_ca_file_overwritten {
@@ -243,6 +246,7 @@ async fn describe_access(cluster_config: &ClusterConfig, credentials: &Credentia
     let grants_result = client.own_grants().await;
     client.close();
     match grants_result {
+        // Only a restricted caller has a list of grants.
         Ok(None) => unrestricted_text.to_owned(),
         Ok(Some(grants)) => describe_grants(Some(&grants)),
         Err(error) if error.denial().is_some() => {

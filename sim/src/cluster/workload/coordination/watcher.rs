@@ -46,16 +46,22 @@ pub(super) async fn run_watcher(actor: &Actor, client: &Client, watch_id: u64) {
         let position = watch.after();
         // `next` is cancel-safe, so a timeout loses no changes.
         let next_changes = timeout(actor.random_millis(50, 7000), actor.call(watch.next()));
-        let wait_result = actor.until_phase(Phase::WorkOver, next_changes).await;
-        // `None` if the work is over, or the wait has timed out.
-        let watch_result = wait_result.and_then(Result::ok);
+        let watch_result = match actor.until_phase(Phase::WorkOver, next_changes).await {
+            Some(Ok(watch_result)) => Some(watch_result),
+            // The wait has timed out, or the workload has ended.
+            Some(Err(_)) | None => None,
+        };
         match watch_result {
             Some(Ok(changes)) => actor.observe(watched(&keyspace, watch_id, &range, position, changes)),
             // The store refuses a position that its history no longer has.
             Some(Err(ClientError::Refused(_))) => {
-                let range = keyspace.range_in_store(range);
+                let store_range = keyspace.range_in_store(range);
                 let last_index = actor.progress().last_index;
-                actor.observe(Observation::Compacted { range, after: position, until: last_index });
+                actor.observe(Observation::Compacted {
+                    range: store_range,
+                    after: position,
+                    until: last_index,
+                });
                 actor.hit(Mark::WatchCompacted);
                 return;
             }
@@ -90,19 +96,22 @@ fn watched(
     position: LogIndex,
     changes: Changes,
 ) -> Observation {
+    // The checkers know the keys as the store has them, including the prefix of the client.
     let range = keyspace.range_in_store(range.clone());
     let changes = keyspace.changes_in_store(changes);
     Observation::Watched(WatchResponse { watch_id, range, after: position, changes })
 }
 
-/// Draws the range to watch. The keys of locks, elections and services are visible only to a client without a prefix.
+/// Draws the range to watch. The keys of the *recipes* (locks, elections and services) are visible only to a client without a prefix.
 fn random_range(actor: &Actor, keyspace: &Keyspace) -> Range {
+    let sees_recipe_keys = !keyspace.has_client_prefix();
+    // The number of values in an arm is its weight. A client with a prefix watches the accounts instead of the recipes.
     match actor.below(9) {
         0 => Range::key(keyspace.random_account(actor)),
         1 => keyspace.full_range(),
-        2 | 3 if !keyspace.has_client_prefix() => Range::prefix(RECIPE_PREFIX),
-        4 if !keyspace.has_client_prefix() => Range::prefix(Queue::Election.prefix(RECIPE_NAME)),
-        5 if !keyspace.has_client_prefix() => Range::prefix(Queue::Service.prefix(RECIPE_NAME)),
+        2 | 3 if sees_recipe_keys => Range::prefix(RECIPE_PREFIX),
+        4 if sees_recipe_keys => Range::prefix(Queue::Election.prefix(RECIPE_NAME)),
+        5 if sees_recipe_keys => Range::prefix(Queue::Service.prefix(RECIPE_NAME)),
         6 | 7 => Range::prefix(UNUSED_PREFIX),
         _ => keyspace.accounts_range(),
     }

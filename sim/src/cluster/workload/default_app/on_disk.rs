@@ -52,7 +52,7 @@ struct Dump {
     journal: Vec<(u64, Bytes)>,
 }
 
-/// A ledger of a release, and its database.
+/// A ledger and its database. `RELEASE` is the release of the application, which decides the ledger's behavior.
 pub(super) struct LedgerOnDisk<const RELEASE: u16> {
     /// The changes since the last commit; `None` if there are none.
     open_transaction: Option<WriteTransaction>,
@@ -134,7 +134,7 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
         let snapshot = self.ledger()?.state().save(version);
         let content = [&version.to_le_bytes()[..], &snapshot].concat();
         let mut rows = self.transaction()?.open_table(ROWS)?;
-        // Deletes the ledger's old rows, and leaves the large rows.
+        // Retains none of the ledger's old rows. The large rows are outside of the range.
         rows.retain_in(..LARGE_ROW_KEY_PREFIX, |_, _| false)?;
         for (row_index, slice) in (0_u16..).zip(content.chunks(LEDGER_ROW_BYTES)) {
             rows.insert(&row_index.to_be_bytes()[..], slice)?;
@@ -157,6 +157,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
             let key = [LARGE_ROW_KEY_PREFIX, &context.index.value().to_be_bytes()].concat();
             self.insert(&key, &[1; LARGE_ROW_BYTES])?;
         } else if command == DELETE_LARGE_ROWS {
+            // Retains no row of the range.
             self.transaction()?.open_table(ROWS)?.retain_in(LARGE_ROW_KEY_PREFIX.., |_, _| false)?;
         }
         // The outer error is that of the database, and the inner one that of the command.
@@ -164,10 +165,12 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
         Ok(command_result?)
     }
 
+    /// Returns whether a command needs more disk space.
     fn grows(&self, command: &[u8]) -> bool {
         command == ADD_LARGE_ROW
     }
 
+    /// Returns the size of the pages that redb has freed. Also reports the pages in use to the simulated disk.
     fn reusable_bytes(&mut self) -> DatabaseResult<u64> {
         // redb has statistics only on a write transaction.
         let stats = self.database.begin_write()?.stats()?;
@@ -245,7 +248,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
         transaction.set_durability(if sync { Durability::Immediate } else { Durability::None })?;
         transaction.commit()?;
         if self.disk.has_remapped_pages() {
-            // As a side effect, this tells the simulated disk which pages are in use, so that its free space stays accurate.
+            // The free space of the simulated disk is then accurate only if it learns after each commit which pages are in use.
             self.reusable_bytes()?;
         }
         Ok(())
@@ -307,7 +310,9 @@ impl<const RELEASE: u16> View for LedgerView<RELEASE> {
 
     fn read_file(&self, offset: u64, buffer: &mut [u8]) -> DatabaseResult<()> {
         self.usage.record_read(buffer.len());
-        buffer.copy_from_slice(&self.dump()?[to_usize(offset)..][..buffer.len()]);
+        let file_bytes = self.dump()?;
+        let from_offset = &file_bytes[to_usize(offset)..];
+        buffer.copy_from_slice(&from_offset[..buffer.len()]);
         Ok(())
     }
 

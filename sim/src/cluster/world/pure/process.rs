@@ -1,6 +1,8 @@
 //! One process of a node: the node itself, its connections, and the requests that it has not answered yet.
 //!
-//! An [`Instant`] is a time on the node's own clock. The *world's time* is in nanoseconds since the start of the run.
+//! An [`Instant`] is a time on the node's own clock. The *world's time* is in nanoseconds since the start of the run. *Effort* is
+//! the CPU work that the library counts. [`Recorded`] wraps a state machine and logs its calls for the checkers; it is unrelated
+//! to the flight recorder.
 
 use std::collections::BTreeSet;
 
@@ -94,7 +96,7 @@ pub(super) struct Process<M> {
     pub(super) next_timer_at: Option<u64>,
     /// Whether a node of an earlier release waits for a write.
     pub(super) is_old_release_writing: bool,
-    /// Work of the current step, in units of [`effort::UNIT`].
+    /// Effort of the current step, in units of [`effort::UNIT`].
     step_effort: u64,
 }
 
@@ -271,14 +273,13 @@ impl<M: StateMachine> Process<M> {
         match &mut self.running_node {
             RunningNode::Current(driven) => driven.node.state_machine().take_executed(),
             RunningNode::OldRelease(old_node) => {
-                let executed = core::mem::take(&mut old_node.response.executed).into_iter();
-                let executed = executed.map(|protocol::Executed { index, command, answer }| Executed {
+                let convert = |protocol::Executed { index, command, answer }| Executed {
                     index,
                     version: FIRST_RULES_VERSION,
                     command: command.into(),
                     answer: answer.into(),
-                });
-                executed.collect()
+                };
+                core::mem::take(&mut old_node.response.executed).into_iter().map(convert).collect()
             }
         }
     }
@@ -395,7 +396,8 @@ impl<M: StateMachine> Process<M> {
     pub(super) fn queue_job(&mut self, job: NodeJob) -> u64 {
         self.job = Some(job);
         let Some(node) = self.node() else { return 0 };
-        let applies_entries = node.pending_task().unwrap_or(false);
+        // `pending_task` is `None` without a task, and otherwise says whether the task applies entries.
+        let applies_entries = node.pending_task() == Some(true);
         if applies_entries && let Some(indexes) = node.indexes() {
             indexes.commit.value().saturating_sub(indexes.applied.value())
         } else {
@@ -419,18 +421,18 @@ impl<M: StateMachine> Process<M> {
         let RunningNode::Current(driven) = &self.running_node else { return None };
         let recorder = self.flight_recorder.get_or_insert_with(new_ring);
         let tape = recorder.take(Reason::Asked);
-        // A new recorder starts to record at this call.
+        // A new recorder starts to record once it is told that the outputs are drained.
         recorder.settled(&driven.node);
         tape
     }
 
-    /// Calls the node and counts its work. If it runs an earlier release, returns the default of `T` instead.
+    /// Calls the node and counts its effort. If it runs an earlier release, returns the default of `T` instead.
     ///
     /// The state machine is told that it is on the node's task meanwhile, so that it can report calls that should be
     /// offloaded.
     fn with_node<T: Default>(&mut self, call: impl FnOnce(&mut DrivenNode<Recorded<M>>) -> T) -> T {
         let RunningNode::Current(driven) = &mut self.running_node else { return T::default() };
-        // Discard the work that other nodes have counted on this thread.
+        // Discard the effort that other nodes have counted on this thread.
         let _ = effort::take();
         driven.node.state_machine().update_status(|status| status.is_on_node_task = true);
         let result = call(driven);
@@ -439,7 +441,7 @@ impl<M: StateMachine> Process<M> {
         result
     }
 
-    /// Returns the work of the node since the last call.
+    /// Returns the effort of the node since the last call.
     pub(super) fn take_effort(&mut self) -> u64 {
         core::mem::take(&mut self.step_effort)
     }
