@@ -129,12 +129,12 @@ impl NodeFolder {
     /// # Errors
     ///
     /// Fails like [`ensure_member`](Self::ensure_member).
-    pub async fn join(&self, config: &JoinConfig, options: &NodeOptions) -> Result<NodeId, FolderError> {
-        self.check_token(&config.token)?;
+    pub async fn join(&self, join_config: &JoinConfig, options: &NodeOptions) -> Result<NodeId, FolderError> {
+        self.check_token(&join_config.token)?;
         if let FolderState::Ready(node) = self.state()? {
             return Ok(node);
         }
-        Ok(self.ensure_member(config, options).await?.node())
+        Ok(self.ensure_member(join_config, options).await?.node())
     }
 
     /// Makes this directory that of a member, whatever it holds, as `rivven-cluster join` does.
@@ -149,49 +149,49 @@ impl NodeFolder {
     /// admit the node, or the files cannot be written.
     pub async fn ensure_member(
         &self,
-        config: &JoinConfig,
+        join_config: &JoinConfig,
         options: &NodeOptions,
     ) -> Result<Joined, FolderError> {
-        self.check_token(&config.token)?;
-        check_address(&config.address).map_err(FolderError::Invalid)?;
+        self.check_token(&join_config.token)?;
+        check_address(&join_config.address).map_err(FolderError::Invalid)?;
         let initial_config_bytes = fs::read(self.file()).ok();
-        let is_replacement_explicit = config.replaces.is_some();
-        let mut config = config.clone();
+        let is_replacement_explicit = join_config.replaces.is_some();
+        let mut join_config = join_config.clone();
         // The key of an earlier attempt is used again. Without one, `request_admission` generates a key.
-        let earlier_key = match self.plan(&config, options).await? {
+        let earlier_key = match self.plan(&join_config, options).await? {
             Plan::NoChange(joined) => return Ok(joined),
             Plan::Enroll { replaces: former } => {
-                config.replaces = config.replaces.or(former);
+                join_config.replaces = join_config.replaces.or(former);
                 fs::read_to_string(self.path().join(PENDING_KEY_FILE)).ok()
             }
             Plan::Repeat(node) => {
-                config.replaces = config.replaces.or(Some(node));
+                join_config.replaces = join_config.replaces.or(Some(node));
                 fs::read_to_string(self.path().join("node.key")).ok()
             }
         };
-        let mut admission = self.request_admission(&config, earlier_key.clone()).await;
+        let mut admission = self.request_admission(&join_config, earlier_key.clone()).await;
         // A cluster that was restored from a backup may not know the former node of this directory.
         if !is_replacement_explicit
             && matches!(admission, Err(FolderError::Join(JoinError::Refused(JoinRefusal::NoSuchNode(_)))))
         {
-            config.replaces = None;
-            admission = self.request_admission(&config, earlier_key.clone()).await;
+            join_config.replaces = None;
+            admission = self.request_admission(&join_config, earlier_key.clone()).await;
         }
         // If the cluster refuses the key of the earlier attempt as used, the node retries without it.
         if earlier_key.is_some()
             && matches!(admission, Err(FolderError::Join(JoinError::Refused(JoinRefusal::KeyUsed(_)))))
         {
-            admission = self.request_admission(&config, None).await;
+            admission = self.request_admission(&join_config, None).await;
         }
         let Admission { key, inspection, welcome } = admission?;
-        let lineage = fetch_lineage(&welcome, &key, &config).await;
+        let lineage = fetch_lineage(&welcome, &key, &join_config).await;
         let locked_folder = self.lock()?;
         if fs::read(self.file()).ok() != initial_config_bytes {
             return Err(
                 self.occupied_error("was set up by another command meanwhile: run `join` again".to_owned())
             );
         }
-        let config_text = self.render_config(&welcome, inspection.as_ref(), &config, options)?;
+        let config_text = self.render_config(&welcome, inspection.as_ref(), &join_config, options)?;
         let archive_dirs = self.install_files(&locked_folder, &key, &welcome, &config_text)?;
         if let Some(lineage) = lineage {
             NodeFile::read(&self.file())?.remember_lineage(lineage).map_err(|error| self.io_error(error))?;
@@ -225,12 +225,13 @@ impl NodeFolder {
     }
 
     /// Decides what the join has to do, by the table in the module documentation.
-    async fn plan(&self, config: &JoinConfig, options: &NodeOptions) -> Result<Plan, FolderError> {
+    async fn plan(&self, join_config: &JoinConfig, options: &NodeOptions) -> Result<Plan, FolderError> {
         self.check_no_incomplete_restore()?;
         let (node, data_state) = match self.folder_and_data_state()? {
-            (FolderState::Empty, _) => return self.plan_without_config_file(config),
+            (FolderState::Empty, _) => return self.plan_without_config_file(join_config),
             (FolderState::Ready(node) | FolderState::DataLost(node), data_state)
-                if data_state != DataState::InUse && self.runs_elsewhere(node, &config.members).await =>
+                if data_state != DataState::InUse
+                    && self.runs_elsewhere(node, &join_config.members).await =>
             {
                 return Ok(Plan::Enroll { replaces: None });
             }
@@ -246,7 +247,7 @@ impl NodeFolder {
             (FolderState::Ready(node), data_state) => (node, data_state),
         };
         let has_joined = !matches!(data_state, DataState::Empty | DataState::NotJoined);
-        let joined = match self.fetch_members(&config.members).await {
+        let joined = match self.fetch_members(&join_config.members).await {
             Ok(members) if is_member(&members, node) && has_joined => Joined::Member(node),
             Ok(members) if members.removed.contains(&node) && data_state == DataState::InUse => {
                 return Err(self.occupied_error(format!(
@@ -269,23 +270,26 @@ impl NodeFolder {
             Err(reason) => Joined::Unconfirmed(node, reason),
         };
         // The members only matter for checking the node that is to be replaced.
-        let members =
-            if config.replaces.is_some() { self.fetch_members(&config.members).await.ok() } else { None };
-        match self.describe_conflict(config, options, members.as_ref())? {
+        let members = if join_config.replaces.is_some() {
+            self.fetch_members(&join_config.members).await.ok()
+        } else {
+            None
+        };
+        match self.describe_conflict(join_config, options, members.as_ref())? {
             Some(conflict) => Err(self.occupied_error(format!("already holds node {node}{conflict}"))),
             None => Ok(Plan::NoChange(joined)),
         }
     }
 
     /// Plans the join of a new node. It replaces the node whose certificate for this cluster is left in the directory, if any.
-    fn plan_without_config_file(&self, config: &JoinConfig) -> Result<Plan, FolderError> {
+    fn plan_without_config_file(&self, join_config: &JoinConfig) -> Result<Plan, FolderError> {
         if has_store(&self.path().join(DATA_DIR)).map_err(|error| self.io_error(error))? {
             return Err(self.occupied_error(format!(
                 "has a node's data, but no {CONFIG_FILE}: put that file back, or move the directory data away"
             )));
         }
         if let Ok(credentials) = self.tls_paths().files().read()
-            && config.token.is_trusted_by(&credentials)
+            && join_config.token.is_trusted_by(&credentials)
             && let Caller::Node(former) = credentials.identity().caller
         {
             return Ok(Plan::Enroll { replaces: Some(former) });
@@ -297,7 +301,7 @@ impl NodeFolder {
     /// sentence "already holds node N".
     fn describe_conflict(
         &self,
-        config: &JoinConfig,
+        join_config: &JoinConfig,
         options: &NodeOptions,
         members: Option<&Members>,
     ) -> Result<Option<String>, FolderError> {
@@ -305,7 +309,7 @@ impl NodeFolder {
         // If the members are unknown, any other node may still be one.
         let may_be_other_member =
             |node: NodeId| node != settings.node_id && members.is_none_or(|members| is_member(members, node));
-        Ok(if runnable.advertise_address != config.address {
+        Ok(if runnable.advertise_address != join_config.address {
             let address = runnable.advertise_address;
             Some(format!(
                 ", at {address}: to move it, change advertise_address and bind_address in {CONFIG_FILE}, and restart it"
@@ -316,7 +320,7 @@ impl NodeFolder {
             Some(format!(", with other metrics: change metrics_address in {CONFIG_FILE}, and restart it"))
         } else if self.is_learner && settings.votes {
             Some(", which has joined as a voter: use `member demote`".to_owned())
-        } else if let Some(former) = config.replaces
+        } else if let Some(former) = join_config.replaces
             && may_be_other_member(former)
         {
             Some(format!(
@@ -369,7 +373,7 @@ impl NodeFolder {
     /// Generates a key if `key` is `None`.
     async fn request_admission(
         &self,
-        config: &JoinConfig,
+        join_config: &JoinConfig,
         key: Option<String>,
     ) -> Result<Admission, FolderError> {
         let key = match key {
@@ -377,26 +381,26 @@ impl NodeFolder {
             None => self.create_pending_key()?,
         };
         let started_at = Instant::now();
-        let mut config = config.clone();
+        let mut join_config = join_config.clone();
         let new_environment = || Environment::for_client().map_err(JoinError::Socket);
         let bind_address = match NodeFile::read(&self.file()) {
-            Ok(file) if file.runnable.advertise_address == config.address => file.settings.bind_address,
-            Ok(_) | Err(_) => template::bind_address(&config.address),
+            Ok(file) if file.runnable.advertise_address == join_config.address => file.settings.bind_address,
+            Ok(_) | Err(_) => template::bind_address(&join_config.address),
         };
-        let inspection = config.inspect(&new_environment()?, &key, bind_address).await?;
+        let inspection = join_config.inspect(&new_environment()?, &key, bind_address).await?;
         if let Some(inspection) = &inspection
             && let Some(former) = &inspection.replaced_member
         {
-            config.replaces = Some(former.node);
+            join_config.replaces = Some(former.node);
         }
         // The enrollment gets the remaining time, but at least enough for one request.
-        config.timeout = config.timeout.saturating_sub(started_at.elapsed()).max(REQUEST_TIMEOUT);
+        join_config.timeout = join_config.timeout.saturating_sub(started_at.elapsed()).max(REQUEST_TIMEOUT);
         let environment = new_environment()?;
         // If this directory has the CA, no other node may be able to sign the certificate, so the node does that while it waits.
         let welcome = tokio::select! {
             biased;
-            welcome = config.enroll(&environment, &key) => welcome?,
-            never = self.sign_joins_forever(&config) => match never {},
+            welcome = join_config.enroll(&environment, &key) => welcome?,
+            never = self.sign_joins_forever(&join_config) => match never {},
         };
         Ok(Admission { key, inspection, welcome })
     }
@@ -409,14 +413,14 @@ impl NodeFolder {
     }
 
     /// Signs the certificates of joining nodes, if this directory has the key of the token's CA or of one below it.
-    async fn sign_joins_forever(&self, config: &JoinConfig) -> ! {
+    async fn sign_joins_forever(&self, join_config: &JoinConfig) -> ! {
         // This is the default principal `operator`, which has no name.
         let mut principal = Caller::Operator.into();
         loop {
             sleep(SIGNING_POLL_INTERVAL).await;
             let Ok(authority) = Authority::read(&self.path().join(AUTHORITY_DIR)) else { continue };
             // If this fails, the join reports what it is waiting for.
-            match self.sign_pending_joins_as(principal, &authority, config).await {
+            match self.sign_pending_joins_as(principal, &authority, join_config).await {
                 Some(DenialKind::Revoked) if principal.name().is_none() => {
                     principal = FALLBACK_SIGNER.parse().expect("a valid name")
                 }
@@ -434,12 +438,13 @@ impl NodeFolder {
         &self,
         principal: Principal,
         authority: &Authority,
-        config: &JoinConfig,
+        join_config: &JoinConfig,
     ) -> Option<DenialKind> {
-        let credentials = authority.issue_without_expiry(principal, config.token.cluster.clone()).ok()?;
+        let credentials =
+            authority.issue_without_expiry(principal, join_config.token.cluster.clone()).ok()?;
         // The client trusts the CAs in the node's `ca.pem`, if that file exists and accepts the certificate.
         let credentials = credentials.clone().trusted_by_file(&self.tls_paths().ca).unwrap_or(credentials);
-        let client = open_client(&credentials, config.members.clone()).ok()?;
+        let client = open_client(&credentials, join_config.members.clone()).ok()?;
         let signing_result = client.sign_pending_joins(authority).await;
         client.close();
         if let Err(TokenError::Client(error)) = signing_result { error.denial() } else { None }
@@ -450,11 +455,11 @@ impl NodeFolder {
         &self,
         welcome: &Welcome,
         inspection: Option<&Inspection>,
-        config: &JoinConfig,
+        join_config: &JoinConfig,
         options: &NodeOptions,
     ) -> Result<String, FolderError> {
         let mut peers: Vec<PeerName> =
-            welcome.members.iter().filter(|peer| **peer != config.address).cloned().collect();
+            welcome.members.iter().filter(|peer| **peer != join_config.address).cloned().collect();
         peers.sort();
         peers.dedup();
         let former = inspection.and_then(|inspection| inspection.replaced_member.as_ref());
@@ -469,7 +474,7 @@ impl NodeFolder {
                     &settings,
                     &self.tls_paths(),
                     welcome.node,
-                    &config.address,
+                    &join_config.address,
                     &peers,
                     options,
                 ));
@@ -482,7 +487,7 @@ impl NodeFolder {
             // The directory has no configuration file yet.
             Err(_) => {
                 let text =
-                    template::render(welcome.node, &config.address, &peers, &welcome.settings, options);
+                    template::render(welcome.node, &join_config.address, &peers, &welcome.settings, options);
                 template::apply_settings(&text, &changes)
             }
         };
@@ -616,15 +621,15 @@ fn is_member(members: &Members, node: NodeId) -> bool {
 }
 
 /// Returns the lineage (ID and generation) of the cluster that has admitted a node. A cluster below feature level 6 has none.
-async fn fetch_lineage(welcome: &Welcome, key: &str, config: &JoinConfig) -> Option<Lineage> {
+async fn fetch_lineage(welcome: &Welcome, key: &str, join_config: &JoinConfig) -> Option<Lineage> {
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).ok()?;
-    let credentials = welcome.credentials(config.token.cluster.clone(), key);
-    let client = open_client(&credentials, config.members.clone()).ok()?;
+    let credentials = welcome.credentials(join_config.token.cluster.clone(), key);
+    let client = open_client(&credentials, join_config.members.clone()).ok()?;
     // The addresses in the welcome are asked first, because an address that the operator has given may lead to several clusters.
     // The operator's addresses are the fallback, because they may be the only ones that this host reaches.
     let mut lineage = first_reported_lineage(&client, &welcome.members).await;
     if lineage.is_none() {
-        lineage = first_reported_lineage(&client, &config.members).await;
+        lineage = first_reported_lineage(&client, &join_config.members).await;
     }
     client.close();
     if lineage.is_none() {

@@ -148,11 +148,11 @@ impl<T: Send + 'static> Resource<T> {
         let run_on_model = move || {
             let Context { journal, messages, .. } = &*resource.shared.context;
             // The call is logged before it runs, so that the log shows it even if it panics.
-            let log_line = journal.log_event(resource_lane, arrival_text);
+            let line_number = journal.log_event(resource_lane, arrival_text);
             let result = resource.update(function);
             let result_text = truncated_debug(&result);
-            if let Some(log_line) = log_line {
-                journal.append_to_line(log_line, &format!(": {result_text}"));
+            if let Some(line_number) = line_number {
+                journal.append_to_line(line_number, &format!(": {result_text}"));
             }
             let deliver_answer = move || {
                 // The caller may have stopped waiting.

@@ -363,9 +363,9 @@ impl Context {
     }
 
     /// Counts extra work towards the budget that limits one step of the node. Applying an ordinary entry is one unit.
-    pub(super) fn count_work(&mut self, work: usize) {
+    pub(super) fn count_work(&mut self, work_units: usize) {
         if let Some(raft) = &mut self.raft {
-            raft.record_apply_work(work);
+            raft.record_apply_work(work_units);
         }
     }
 

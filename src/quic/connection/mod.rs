@@ -87,8 +87,8 @@ pub(super) async fn wait_until_accepted(connection: Connection) -> Result<Connec
 
 /// Returns the certificate chain of the peer. It is never empty, and starts with the peer's own certificate.
 fn peer_chain(connection: &Connection) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
-    let peer_identity = connection.peer_identity().ok_or(IdentityError::Missing)?;
-    match peer_identity.downcast::<Vec<CertificateDer<'static>>>() {
+    let tls_identity = connection.peer_identity().ok_or(IdentityError::Missing)?;
+    match tls_identity.downcast::<Vec<CertificateDer<'static>>>() {
         Ok(chain) if !chain.is_empty() => Ok(*chain),
         Ok(_) | Err(_) => Err(IdentityError::Missing),
     }
@@ -185,8 +185,8 @@ impl FrameReader {
                     if frame_bytes > HEADER_BYTES + self.body_bytes_max {
                         return Err(CloseReason::TooLong(self.body_bytes_max));
                     }
-                    let is_open = self.read_more(missing_bytes).await?;
-                    if !is_open {
+                    let is_stream_open = self.read_more(missing_bytes).await?;
+                    if !is_stream_open {
                         return Ok(None);
                     }
                 }
@@ -221,14 +221,14 @@ impl FrameReader {
             CHUNK_BYTES
         };
         let is_ordered = true;
-        let read = self.stream.read_chunk(read_bytes_max, is_ordered);
+        let read_future = self.stream.read_chunk(read_bytes_max, is_ordered);
         let has_frame_begun = !self.buffer.is_empty();
         // A stream may be idle between two frames for any time.
         let read_result = if has_frame_begun {
             let deadline = *self.chunk_deadline.get_or_insert_with(|| Instant::now() + self.chunk_timeout);
-            timeout_at(deadline, read).await.map_err(|_| CloseReason::Stalled(self.chunk_timeout))?
+            timeout_at(deadline, read_future).await.map_err(|_| CloseReason::Stalled(self.chunk_timeout))?
         } else {
-            read.await
+            read_future.await
         };
         let Ok(Some(received)) = read_result else { return Ok(false) };
         // The deadline restarts with each multiple of `CHUNK_BYTES`.

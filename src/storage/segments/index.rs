@@ -73,13 +73,13 @@ pub(super) struct LiveBytes {
 
 impl LogExtent {
     /// Returns the extent of a single batch. An [`Entry`] is the batch's header, and its `records` locate the payload.
-    fn from_batch(entry: &Entry<PayloadLocation>) -> LogExtent {
-        let bytes = u64::from(entry.length) + BATCH_OVERHEAD_BYTES;
+    fn from_batch(batch: &Entry<PayloadLocation>) -> LogExtent {
+        let bytes = u64::from(batch.length) + BATCH_OVERHEAD_BYTES;
         LogExtent {
-            first: entry.first,
-            end: entry.end(),
-            epoch: entry.epoch,
-            segment: entry.records.segment,
+            first: batch.first,
+            end: batch.end(),
+            epoch: batch.epoch,
+            segment: batch.records.segment,
             bytes,
         }
     }
@@ -169,13 +169,13 @@ impl Index {
     }
 
     /// Returns whether a batch begins at the end of its log, in an epoch that is not older than that of the log's last batch.
-    pub(super) fn is_continued_by(&self, partition: PartitionId, entry: &Entry<PayloadLocation>) -> bool {
+    pub(super) fn is_continued_by(&self, partition: PartitionId, batch: &Entry<PayloadLocation>) -> bool {
         let Some(log) = self.logs.get(&partition) else {
             // A new log begins at offset 0.
-            return entry.first == Offset::new(0);
+            return batch.first == Offset::new(0);
         };
-        let is_epoch_in_order = log.extents.back().is_none_or(|last_extent| last_extent.epoch <= entry.epoch);
-        entry.first == log.end && is_epoch_in_order
+        let is_epoch_in_order = log.extents.back().is_none_or(|last_extent| last_extent.epoch <= batch.epoch);
+        batch.first == log.end && is_epoch_in_order
     }
 
     /// Returns the bounds of all logs.
@@ -193,8 +193,8 @@ impl Index {
     pub(super) fn extents(&self, partition: PartitionId, from: Offset) -> impl Iterator<Item = LogExtent> {
         let log = self.logs.get(&partition);
         log.into_iter().flat_map(move |log| {
-            let position = log.extents.partition_point(|extent| extent.end <= from);
-            log.extents.range(position..).copied()
+            let extent_index = log.extents.partition_point(|extent| extent.end <= from);
+            log.extents.range(extent_index..).copied()
         })
     }
 
@@ -218,40 +218,40 @@ impl Index {
     /// Applies a change of a log that was written.
     pub(super) fn apply(&mut self, change: &LocatedChange<'_>) {
         match change {
-            LocatedChange::Appended(partition, entry) => self.append(*partition, entry),
-            LocatedChange::Moved(partition, entry) => self.relocate(*partition, entry),
-            LocatedChange::Changed(partition, what) => self.apply_other_change(*partition, what),
+            LocatedChange::Appended(partition, batch) => self.append(*partition, batch),
+            LocatedChange::Moved(partition, batch) => self.relocate(*partition, batch),
+            LocatedChange::Changed(partition, operation) => self.apply_other_change(*partition, operation),
         }
     }
 
-    fn append(&mut self, partition: PartitionId, entry: &Entry<PayloadLocation>) {
+    fn append(&mut self, partition: PartitionId, batch: &Entry<PayloadLocation>) {
         let log = self.logs.entry(partition).or_insert_with(|| IndexedLog::new(Offset::new(0)));
-        log.end = entry.end();
-        let new_extent = LogExtent::from_batch(entry);
-        let live = self.live.entry(new_extent.segment).or_default();
-        live.bytes += new_extent.bytes;
+        log.end = batch.end();
+        let new_extent = LogExtent::from_batch(batch);
+        let live_data = self.live.entry(new_extent.segment).or_default();
+        live_data.bytes += new_extent.bytes;
         match log.extents.back_mut() {
             Some(last_extent) if last_extent.continues_with(&new_extent) => {
                 last_extent.end = new_extent.end;
                 last_extent.bytes += new_extent.bytes;
             }
             Some(_) | None => {
-                live.extents += 1;
+                live_data.extents += 1;
                 log.extents.push_back(new_extent);
             }
         }
     }
 
     /// Records that a batch was moved to another segment. This splits its old extent into a prefix, the batch and a suffix.
-    fn relocate(&mut self, partition: PartitionId, entry: &Entry<PayloadLocation>) {
+    fn relocate(&mut self, partition: PartitionId, batch: &Entry<PayloadLocation>) {
         let Some(log) = self.logs.get_mut(&partition) else { return };
         // A batch is moved whole, even if its first records were trimmed.
-        let first_live_offset = entry.first.max(log.start);
-        let new_extent = LogExtent { first: first_live_offset, ..LogExtent::from_batch(entry) };
-        let position = log.extents.partition_point(|extent| extent.end <= first_live_offset);
-        let old_extent = match log.extents.get(position).copied() {
+        let first_live_offset = batch.first.max(log.start);
+        let new_extent = LogExtent { first: first_live_offset, ..LogExtent::from_batch(batch) };
+        let extent_index = log.extents.partition_point(|extent| extent.end <= first_live_offset);
+        let old_extent = match log.extents.get(extent_index).copied() {
             Some(old_extent) if old_extent.first <= first_live_offset => {
-                log.extents.remove(position);
+                log.extents.remove(extent_index);
                 subtract_from_live_data(&mut self.live, &old_extent);
                 old_extent
             }
@@ -264,28 +264,28 @@ impl Index {
             bytes: old_extent.bytes.saturating_sub(prefix.bytes + new_extent.bytes),
             ..old_extent.slice(new_extent.end, old_extent.end)
         };
-        let mut insert_position = position;
+        let mut insert_index = extent_index;
         for part in [prefix, new_extent, suffix].into_iter().filter(|part| !part.is_empty()) {
-            let live = self.live.entry(part.segment).or_default();
-            live.bytes += part.bytes;
-            if insert_position > 0
-                && let Some(previous_extent) = log.extents.get_mut(insert_position - 1)
+            let live_data = self.live.entry(part.segment).or_default();
+            live_data.bytes += part.bytes;
+            if insert_index > 0
+                && let Some(previous_extent) = log.extents.get_mut(insert_index - 1)
                 && previous_extent.continues_with(&part)
             {
                 previous_extent.end = part.end;
                 previous_extent.bytes += part.bytes;
             } else {
-                live.extents += 1;
-                log.extents.insert(insert_position, part);
-                insert_position += 1;
+                live_data.extents += 1;
+                log.extents.insert(insert_index, part);
+                insert_index += 1;
             }
         }
     }
 
     /// Applies a change that neither appends nor moves a batch.
-    fn apply_other_change(&mut self, partition: PartitionId, change: &What) {
+    fn apply_other_change(&mut self, partition: PartitionId, operation: &What) {
         let Index { logs, live } = self;
-        match change {
+        match operation {
             // An append always arrives as `LocatedChange::Appended`.
             What::Append(_) => {}
             What::Restart(start) => {
@@ -326,18 +326,20 @@ impl Index {
     }
 
     pub(super) fn live_bytes_in(&self, segment: u64) -> u64 {
-        self.live.get(&segment).map_or(0, |live| live.bytes)
+        self.live.get(&segment).map_or(0, |live_data| live_data.bytes)
     }
 
     /// Returns the live bytes in the segments up to `last_segment`, and in all segments.
     pub(super) fn live_bytes(&self, last_segment: u64) -> LiveBytes {
-        let in_prefix: u64 = self.live.range(..=last_segment).map(|(_, live)| live.bytes).sum();
-        let after_last: u64 = self.live.range(last_segment + 1..).map(|(_, live)| live.bytes).sum();
-        LiveBytes { in_prefix, total: in_prefix + after_last }
+        let up_to_last_segment: u64 =
+            self.live.range(..=last_segment).map(|(_, live_data)| live_data.bytes).sum();
+        let after_last_segment: u64 =
+            self.live.range(last_segment + 1..).map(|(_, live_data)| live_data.bytes).sum();
+        LiveBytes { in_prefix: up_to_last_segment, total: up_to_last_segment + after_last_segment }
     }
 
     pub(super) fn total_live_bytes(&self) -> u64 {
-        self.live.values().map(|live| live.bytes).sum()
+        self.live.values().map(|live_data| live_data.bytes).sum()
     }
 }
 

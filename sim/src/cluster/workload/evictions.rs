@@ -61,7 +61,7 @@ pub(super) async fn evict(actor: Actor) {
             }
             let certificate_number = 0;
             let identity = certificate_holder(&format!("holder-{round_number}.client"), certificate_number);
-            let began_ns = actor.progress().now_ns;
+            let started_at_ns = actor.progress().now_ns;
             let client = actor.open_client_as(identity);
             let loss_timeout = GUARD_WATCH_DELAY_MAX + actor.call_timeout();
             let round = Round { operator: &operator, client, principal: identity.principal, loss_timeout };
@@ -72,7 +72,7 @@ pub(super) async fn evict(actor: Actor) {
                 }
                 Err(failure) => Some(format!("in an eviction by {method:?}, {failure}")),
             };
-            actor.report_call(began_ns, Needs::Quorum, failure);
+            actor.report_call(started_at_ns, Needs::Quorum, failure);
         }
     };
     actor.until_phase(Phase::WorkOver, rounds).await;

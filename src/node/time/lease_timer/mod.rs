@@ -159,11 +159,11 @@ impl Part for LeaseTimer {
             return None;
         }
         // A timer that already waits for the throttle needs no wakeup.
-        let timer_time = if self.due_since.is_none() { timer_deadline(cx) } else { None };
+        let timer_due_time = if self.due_since.is_none() { timer_deadline(cx) } else { None };
         // The start of the leadership is in the past, so an announcement is due at once.
         let announcement_time = self.must_announce_time.then_some(leadership_start.cluster_time);
         let pending_times =
-            [cx.cluster_state.next_expiry(), timer_time, next_checkpoint_time(cx), announcement_time];
+            [cx.cluster_state.next_expiry(), timer_due_time, next_checkpoint_time(cx), announcement_time];
         let earliest_time = pending_times.into_iter().flatten().min()?;
         // Cluster time has advanced with the local clock since this leadership began.
         let time_into_leadership =

@@ -262,14 +262,14 @@ impl Operator<'_> {
         let fleet = &mut self.site.fleet;
         let mut installation = fleet.pick(&self.backups);
         let recovery_command = fleet.pick(&[RecoveryCommand::Recover, RecoveryCommand::Restore]);
-        let is_independent = fleet.rng.chance(1, 3);
+        let gets_new_cluster_id = fleet.rng.chance(1, 3);
         installation.config.address = address(host);
-        fleet.begin_generation(&mut installation, recovery_command, is_independent);
+        fleet.begin_generation(&mut installation, recovery_command, gets_new_cluster_id);
         fleet.install(host, installation);
         let lineage = fleet.node(host).lineage().expect("a backup of production has a lineage");
-        let is_recovered = recovery_command == RecoveryCommand::Recover;
-        self.site.takeover_model.add_test_system(lineage, is_recovered);
-        self.site.marks.add_if(Mark::Independent, is_independent);
+        let keeps_member_id = recovery_command == RecoveryCommand::Recover;
+        self.site.takeover_model.add_test_system(lineage, keeps_member_id);
+        self.site.marks.add_if(Mark::Independent, gets_new_cluster_id);
         self.site.marks.add_if(Mark::RetiredHost, self.site.hosts_used_by_production.contains(&host));
     }
 
@@ -379,8 +379,8 @@ impl Operator<'_> {
         }
         // Generations are ordered by the wall clock, so the wait makes the new one the latest.
         site.run_for_millis(1000);
-        let is_independent = false;
-        site.fleet.begin_generation(&mut installation, recovery_command, is_independent);
+        let gets_new_cluster_id = false;
+        site.fleet.begin_generation(&mut installation, recovery_command, gets_new_cluster_id);
         let lost_lineage = site.production_lineage.take().expect("production has a lineage");
         site.member_hosts.clear();
         site.takeover_model = TakeoverModel::default();
