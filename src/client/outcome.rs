@@ -31,7 +31,7 @@ pub struct Committed {
 pub struct Answered {
     /// Index up to which the answering node had applied the log.
     pub applied: LogIndex,
-    /// Answer of its state machine.
+    /// Answer of that node's state machine.
     pub answer: Bytes,
 }
 
@@ -65,7 +65,7 @@ pub enum ClientError {
     /// The answer to a query does not fit into a message. Query less data at a time.
     #[error("the answer has {length} bytes, more than the limit of {limit}; query less data at a time")]
     AnswerTooLarge {
-        /// Its length in bytes.
+        /// Length of the answer in bytes.
         length: u64,
         /// The limit in bytes.
         limit: u64,

@@ -315,6 +315,7 @@ impl Enrollment {
                 Ok(matching_tokens.any(|(_, token)| !token.is_revoked))
             }
             Change::Admit(node, joiner) => {
+                // The change is redundant if the ID is taken, or if this joining node already has an admission.
                 let is_id_assigned = self.last.is_some_and(|last_assigned| *node <= last_assigned);
                 if is_id_assigned || self.admission_of(joiner).is_some() {
                     return Ok(false);
@@ -333,7 +334,7 @@ impl Enrollment {
         }
     }
 
-    /// Checks that a token can admit another node.
+    /// Checks that a token is valid, and that there is room for another admission.
     pub(crate) fn check_token(&self, now: Duration, token_key: &PublicKey) -> Result<(), JoinRefusal> {
         match self.tokens.get(token_key) {
             None => Err(JoinRefusal::Unknown(token_id(token_key))),
@@ -349,7 +350,8 @@ impl Enrollment {
     pub(crate) fn apply(&mut self, now: Duration, change: &Change) {
         self.tokens.retain(|_, token| now < token.expires_at.saturating_add(EXPIRED_TOKEN_RETENTION));
         self.admissions.retain(|_, admission| now < admission.expires_at);
-        if let Ok(false) | Err(_) = self.would_have_effect(now, change) {
+        let Ok(has_effect) = self.would_have_effect(now, change) else { return };
+        if !has_effect {
             return;
         }
         match change.clone() {
@@ -406,17 +408,19 @@ impl Enrollment {
         *self = Enrollment { last: self.last, ..Enrollment::default() };
     }
 
+    /// Returns the open admission for the key of a joining node, with the ID that it has assigned.
     pub(crate) fn admission_of(&self, joiner: &JoiningNode) -> Option<(&NodeId, &Admission)> {
         self.admissions.iter().find(|(_, admission)| admission.joiner.key == joiner.key)
     }
 
-    /// Iterates over the nodes that an open admission replaces. If a joining node is lost before it has replaced its
+    /// Iterates over the nodes that the admitted `node` replaces. If a joining node is lost before it has replaced its
     /// predecessor, the next one replaces both.
     pub(crate) fn predecessors(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
         let predecessor_of = |successor: &NodeId| {
-            let predecessor = self.admissions.get(successor)?.joiner.replaces?;
+            let admission = self.admissions.get(successor)?;
+            let predecessor = admission.joiner.replaces?;
             // Following only lower IDs ensures that the chain ends.
-            (predecessor < *successor).then_some(predecessor)
+            if predecessor < *successor { Some(predecessor) } else { None }
         };
         core::iter::successors(predecessor_of(&node), predecessor_of)
     }

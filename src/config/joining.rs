@@ -154,6 +154,7 @@ impl NodeFolder {
     ) -> Result<Joined, FolderError> {
         self.check_token(&join_config.token)?;
         check_address(&join_config.address).map_err(FolderError::Invalid)?;
+        // `file` is the path of the configuration file. Its content is compared again under the lock, to detect a concurrent setup.
         let initial_config_bytes = fs::read(self.file()).ok();
         let is_replacement_explicit = join_config.replaces.is_some();
         let mut join_config = join_config.clone();
@@ -165,6 +166,7 @@ impl NodeFolder {
                 fs::read_to_string(self.path().join(PENDING_KEY_FILE)).ok()
             }
             Plan::Repeat(node) => {
+                // The cluster ignores this while `node` keeps its ID. If the node gets another ID, it replaces its earlier one.
                 join_config.replaces = join_config.replaces.or(Some(node));
                 fs::read_to_string(self.path().join("node.key")).ok()
             }
@@ -306,7 +308,7 @@ impl NodeFolder {
         members: Option<&Members>,
     ) -> Result<Option<String>, FolderError> {
         let NodeFile { settings, runnable, .. } = NodeFile::read(&self.file())?;
-        // If the members are unknown, any other node may still be one.
+        // If the member list is unknown, any other node may still be a member.
         let may_be_other_member =
             |node: NodeId| node != settings.node_id && members.is_none_or(|members| is_member(members, node));
         Ok(if runnable.advertise_address != join_config.address {
@@ -389,9 +391,9 @@ impl NodeFolder {
         };
         let inspection = join_config.inspect(&new_environment()?, &key, bind_address).await?;
         if let Some(inspection) = &inspection
-            && let Some(former) = &inspection.replaced_member
+            && let Some(replaced_member) = &inspection.replaced_member
         {
-            join_config.replaces = Some(former.node);
+            join_config.replaces = Some(replaced_member.node);
         }
         // The enrollment gets the remaining time, but at least enough for one request.
         join_config.timeout = join_config.timeout.saturating_sub(started_at.elapsed()).max(REQUEST_TIMEOUT);
@@ -415,12 +417,13 @@ impl NodeFolder {
     /// Signs the certificates of joining nodes, if this directory has the key of the token's CA or of one below it.
     async fn sign_joins_forever(&self, join_config: &JoinConfig) -> ! {
         // This is the default principal `operator`, which has no name.
-        let mut principal = Caller::Operator.into();
+        let mut principal = Principal::from(Caller::Operator);
         loop {
             sleep(SIGNING_POLL_INTERVAL).await;
             let Ok(authority) = Authority::read(&self.path().join(AUTHORITY_DIR)) else { continue };
-            // If this fails, the join reports what it is waiting for.
-            match self.sign_pending_joins_as(principal, &authority, join_config).await {
+            // Other failures are not reported here, because the join itself reports what it is waiting for.
+            let denial = self.sign_pending_joins_as(principal, &authority, join_config).await;
+            match denial {
                 Some(DenialKind::Revoked) if principal.name().is_none() => {
                     principal = FALLBACK_SIGNER.parse().expect("a valid name")
                 }
@@ -462,10 +465,11 @@ impl NodeFolder {
             welcome.members.iter().filter(|peer| **peer != join_config.address).cloned().collect();
         peers.sort();
         peers.dedup();
-        let former = inspection.and_then(|inspection| inspection.replaced_member.as_ref());
+        let replaced_member = inspection.and_then(|inspection| inspection.replaced_member.as_ref());
         // The node inherits the rack and the role of the member that it replaces.
-        let rack = self.rack.as_deref().or(former.and_then(|former| former.rack.as_deref()));
-        let is_learner = self.is_learner || former.is_some_and(|former| !former.votes);
+        let inherited_rack = replaced_member.and_then(|member| member.rack.as_deref());
+        let rack = self.rack.as_deref().or(inherited_rack);
+        let is_learner = self.is_learner || replaced_member.is_some_and(|member| !member.votes);
         let mut changes = template::placement_settings(rack, is_learner);
         let text = match fs::read(self.file()) {
             Ok(existing_bytes) => {
@@ -478,7 +482,7 @@ impl NodeFolder {
                     &peers,
                     options,
                 ));
-                // The file says `learner`, but the former node may have been promoted since. Only an inspection tells.
+                // The file says `learner`, but the former node may have been promoted since. Only an inspection reveals that.
                 if inspection.is_some() && !is_learner && !settings.votes {
                     changes.push(template::setting(Some("raft"), "learner", &false));
                 }
@@ -507,6 +511,7 @@ impl NodeFolder {
     ///
     /// If the layout of the file prevents an edit, this saves a copy, and regenerates the text with one line for each key.
     fn edit_config(&self, existing_bytes: &[u8], changes: &[Setting]) -> Option<String> {
+        // A file with an invalid text encoding is treated as empty.
         let text = decode(existing_bytes).unwrap_or_default();
         if let Some(edited_text) = template::apply_settings(&text, changes) {
             return Some(edited_text);
@@ -535,7 +540,8 @@ impl NodeFolder {
         };
         let _data_lock = SystemFolder::claim(&data_dir)?;
         let write_files = || -> io::Result<Vec<PathBuf>> {
-            let mut archive_dirs = Vec::from_iter(self.archive_former_files(key, former)?);
+            let mut archive_dirs = Vec::new();
+            archive_dirs.extend(self.archive_former_files(key, former)?);
             if let Some(former) = former {
                 // The marker records that the former node has been a member, so it counts as lost once its data is moved.
                 self.write(MARKER_FILE, former.to_string())?;
@@ -591,7 +597,9 @@ impl NodeFolder {
     }
 }
 
-/// Moves the data of a former node into a subdirectory, which also works in a mount point and behind a symbolic link.
+/// Moves the data of a former node into a subdirectory. Returns that subdirectory, or `None` if there is no data.
+///
+/// Unlike renaming `data_dir`, this also works in a mount point and behind a symbolic link.
 fn move_data_aside(data_dir: &Path, former: NodeId) -> io::Result<Option<PathBuf>> {
     if !has_store(data_dir)? {
         return Ok(None);
@@ -652,8 +660,8 @@ async fn first_reported_lineage(client: &Client, addresses: &[PeerName]) -> Opti
             health.lineage
         });
     }
-    while let Some(response) = requests.join_next().await {
-        if let Ok(Some(lineage)) = response {
+    while let Some(task_result) = requests.join_next().await {
+        if let Ok(Some(lineage)) = task_result {
             return Some(lineage);
         }
     }

@@ -136,14 +136,14 @@ pub(super) fn connection_limits(
         }
         Some(_) => {}
     }
-    match &section.callers_bytes_max {
-        Some(configured) if limits.callers_bytes_max < CALLERS_BYTES_MIN => {
-            let problem =
-                format!("two responses of maximum size need {CALLERS_BYTES_MIN} bytes: use at least that");
-            Err(invalid_value("cluster.limits.callers_bytes_max", configured, &problem))
-        }
-        Some(_) | None => Ok(limits),
+    if let Some(configured) = &section.callers_bytes_max
+        && limits.callers_bytes_max < CALLERS_BYTES_MIN
+    {
+        let problem =
+            format!("two responses of maximum size need {CALLERS_BYTES_MIN} bytes: use at least that");
+        return Err(invalid_value("cluster.limits.callers_bytes_max", configured, &problem));
     }
+    Ok(limits)
 }
 
 /// Returns `defaults` with the limits on requests from the file.
@@ -158,7 +158,7 @@ pub(super) fn request_limits(section: &Section, defaults: Limits) -> Result<Limi
     Ok(limits)
 }
 
-/// Minimum of `callers_bytes_max`: two responses that each fill a frame, and a margin of 1 MiB.
+/// Minimum of `callers_bytes_max`, the memory for requests and responses: two responses that each fill a frame, plus 1 MiB.
 const CALLERS_BYTES_MIN: usize = 2 * FRAME_BYTES_MAX + 1024 * 1024;
 /// Maximum of `command_bytes_max`. A frame contains a command together with other commands and their metadata.
 const COMMAND_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;

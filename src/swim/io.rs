@@ -1,7 +1,8 @@
 //! Inputs and outputs of a member: datagrams, requests on streams, and events.
 //!
 //! A *call* is an RPC on a stream: its request is a [`Question`], and its response is an [`Answer`]. An [`Epoch`] is the
-//! incarnation number of the SWIM paper, extended by the member's start time.
+//! incarnation number of the SWIM paper, extended by the member's start time. A [`Record`] is what a member publishes about
+//! itself, and a *seed* is a configured address through which a member joins.
 
 use core::fmt;
 use core::net::SocketAddr;

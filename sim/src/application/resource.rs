@@ -109,6 +109,7 @@ impl<T: Send + 'static> Resource<T> {
         let location = Location::caller();
         async move {
             let journal = &self.shared.context.journal;
+            // A lane is a row of the timeline, and also identifies the actor whose events it shows.
             let is_called_by_test = journal.live_actor() == Some(Lane::Test);
             // If the test misses its deadline, the failure names the places at which it waits.
             let _wait_guard = is_called_by_test.then(|| journal.track_wait(location));
@@ -136,7 +137,8 @@ impl<T: Send + 'static> Resource<T> {
         let (answer_sender, answer_receiver) = oneshot::channel();
         // A process that has crashed sends nothing.
         let Some(caller) = journal.live_actor() else { return answer_receiver };
-        context.kernel(host_of(caller)).record_resource_call(journal.now());
+        let caller_host = host_of(caller);
+        context.kernel(caller_host).record_resource_call(journal.now());
         journal.update_tally(|tally| tally.resource_call_count += 1);
         let resource_lane = Lane::Resource(name);
         let arrival_text = format!(
@@ -145,6 +147,7 @@ impl<T: Send + 'static> Resource<T> {
             format_seconds(journal.now())
         );
         let resource = self.clone();
+        // Each message is a closure that runs on arrival. The network drops the closure of a lost message.
         let run_on_model = move || {
             let Context { journal, messages, .. } = &*resource.shared.context;
             // The call is logged before it runs, so that the log shows it even if it panics.

@@ -137,7 +137,8 @@ impl Principal {
             // Only a node is left, and a node has no name.
             _ if name != Name::EMPTY => return None,
             _ => {
-                let node_id: u64 = role_text.strip_prefix("node-")?.parse().ok()?;
+                let id_text = role_text.strip_prefix("node-")?;
+                let node_id: u64 = id_text.parse().ok()?;
                 Caller::Node(NodeId::new(node_id)?)
             }
         };

@@ -25,6 +25,7 @@ use super::requests::policy::LoggedPolicy;
 use super::requests::replies::Replies;
 use super::snapshots::jobs::Jobs;
 use super::{Caller, Config, Output, Stats};
+use crate::application::access::Sender;
 use crate::base::features::{ACCESS_CONTROL, MESSAGE_LINEAGE};
 use crate::base::id::{BootId, LogIndex, NodeId, Term};
 use crate::base::library_box::LibraryBox;
@@ -94,7 +95,7 @@ pub(super) struct Context<RaftForm = Raft, JobsForm = Jobs> {
     pub(super) gate: Gate,
     /// The addresses that this node dials, and the state of each connection.
     pub(super) links: Links,
-    /// What other members have reported about their fitness to lead.
+    /// What other members have reported about how well they could lead, and whether they need commands to be throttled.
     pub(super) reports: Reports,
     /// Read-only requests that wait for their turn to be answered.
     pub(super) replies: Replies,
@@ -165,7 +166,9 @@ impl Context {
         now: Instant,
     ) -> Context {
         let links = Links::start(&config.peers);
-        let access_secret = seed.stream("fingerprints", 0).draw();
+        // Only one random stream has this name.
+        let stream_index = 0;
+        let access_secret = seed.stream("fingerprints", stream_index).draw();
         Context {
             config,
             seed,
@@ -226,7 +229,8 @@ impl Context {
 
     /// Returns whether the access policy revokes the name under which a node authenticates, even if the node is a member.
     pub(super) fn is_name_revoked(&self, node: NodeId) -> bool {
-        self.access.policy.check_revocations(&Caller::Node(node).into()).is_err()
+        let sender = Sender::from(Caller::Node(node));
+        self.access.policy.check_revocations(&sender).is_err()
     }
 
     /// Returns whether the name of a node is revoked, and the node is neither a member nor a removed one.
@@ -236,6 +240,7 @@ impl Context {
 
     /// Returns the initial voters of this node's cluster, or `None` if it belongs to no cluster.
     pub(super) fn initial_voters(&self) -> Option<&VoterSet> {
+        // The standing is the durable state of formation, which identifies a cluster by its initial voters.
         self.formation.standing().cluster()
     }
 
@@ -346,7 +351,9 @@ impl Context {
         }
     }
 
-    /// Appends a metadata command to the log, stamped with the cluster time. No caller waits for its answer.
+    /// Appends a metadata command to the log, *sealed* (encoded with a timestamp) at the current cluster time.
+    ///
+    /// It is a `Note`: an entry for which no client waits. Raft drops a `Note` if this node is not the leader, or is busy.
     pub(super) fn propose_metadata(&mut self, command: Command) {
         let entry = Proposal::Metadata(Box::new(command)).seal(self.cluster_time());
         // An oversized command is dropped. Only a change that a peer has proposed can be that large.
@@ -355,9 +362,7 @@ impl Context {
         }
     }
 
-    /// Appends a control entry to the log, stamped with the cluster time.
-    ///
-    /// A `Note` is an entry for which no client waits. Raft drops it if this node is not the leader, or is busy.
+    /// Appends a control entry to the log, in the same way as [`propose_metadata`](Self::propose_metadata).
     pub(super) fn propose_control_entry(&mut self, control_entry: ControlEntry) {
         self.handle_raft(raft::Input::Note(control_entry.seal(self.cluster_time())));
     }
@@ -374,7 +379,7 @@ impl Context {
         self.count_work(usize::MAX);
     }
 
-    /// Lets Raft count and report a message that the node has rejected.
+    /// Lets Raft count and report a message that the node has refused.
     pub(super) fn count_refusal(&mut self, from: NodeId, refusal: Refusal) {
         if let Some(raft) = &mut self.raft {
             raft.count_refusal(from, refusal);

@@ -20,7 +20,8 @@ const SNAPSHOT_PARTS_PER_STEP: u64 = 4;
 impl Context {
     /// Sends a message that depends on no write.
     pub(in crate::node) fn send_to(&mut self, node: NodeId, message: PeerMessage) {
-        self.send_when_durable(Peer::Node(node), message, None);
+        let depends_on = None;
+        self.send_when_durable(Peer::Node(node), message, depends_on);
     }
 
     /// Sends a message as soon as the Raft `Ready` that it depends on, if any, is durable.
@@ -62,8 +63,8 @@ impl Context {
 
     /// Notifies a removed node, as soon as this node knows durably that the removal is committed.
     ///
-    /// The removed node stops when a majority has notified it. If all of them then forgot the removal in a crash, they
-    /// would need its vote to elect a leader, and never have one again.
+    /// The removed node stops when a majority has notified it. If those voters then forgot the removal in a crash, they
+    /// would need the stopped node's vote, and could never elect a leader again.
     pub(in crate::node) fn notify_removed(&mut self, node: NodeId) {
         let outbound = self.encode(Peer::Node(node), PeerMessage::Dismissed { node });
         if let Some(outbound) = self.gate.pass_or_hold_for_commit(outbound) {
@@ -74,7 +75,7 @@ impl Context {
     /// Returns whether the write in flight has taken several times as long as any voter waits for a leader.
     ///
     /// A stalled node drops Raft messages in both directions, and incoming replication messages. It must not lead a
-    /// cluster that it cannot serve, nor queue promises that it cannot make durable. Losing messages is always safe.
+    /// cluster that it cannot serve, nor queue votes and acks that it cannot make durable. Losing messages is always safe.
     pub(in crate::node) fn is_disk_stalled(&self) -> bool {
         self.in_flight_write_time()
             .is_some_and(|duration| duration > self.election_timeout_max() * DISK_STALL_ELECTION_TIMEOUTS)
@@ -90,7 +91,7 @@ impl Context {
         self.gate.is_boot_durable() && !self.is_disk_stalled()
     }
 
-    /// Returns the ID of a request from this process to another node.
+    /// Returns the ID of the request with this sequence number, from this process to another node.
     pub(in crate::node) fn call_id(&self, number: u64) -> CallId {
         CallId { node: self.config.id, boot: self.boot, number }
     }
@@ -152,6 +153,7 @@ impl Context {
     /// Returns whether a state of this length is too large to be assembled, decoded or freed in one step of the node.
     pub(in crate::node) fn is_too_large_for_step(&self, length_bytes: impl TryInto<u64>) -> bool {
         let step_bytes_max = self.config.limits.snapshot_part_bytes.saturating_mul(SNAPSHOT_PARTS_PER_STEP);
+        // A length that overflows `u64` is too large.
         let Ok(length_bytes) = length_bytes.try_into() else { return true };
         length_bytes > step_bytes_max
     }

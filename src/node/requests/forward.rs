@@ -53,6 +53,7 @@ pub(in crate::node) struct Forwards {
 /// A forwarded proposal that waits for the leader's reply.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct PendingForward {
+    /// ID of the caller's request to this node.
     id: RequestId,
     leader: NodeId,
     expires_at: Instant,
@@ -76,6 +77,7 @@ struct ReceivedCalls {
 impl ReceivedCalls {
     /// Records a call. Returns `false` if it is a duplicate, or so old that it may be one.
     fn insert(&mut self, call: CallId) -> bool {
+        // The numbers of an earlier process are forgotten.
         if call.boot < self.boot {
             return false;
         }
@@ -141,7 +143,7 @@ impl Forwards {
         // Only a batch can carry the senders that access control needs.
         let uses_batches = supports_batched_forwards(cx) || cx.has_access_control();
         if !uses_batches {
-            for (call, Submitted { proposal, .. }) in batch {
+            for (call, Submitted { proposal, sender: _ }) in batch {
                 cx.send_to(leader, PeerMessage::Forward { call, term, proposal });
             }
             return;
@@ -150,7 +152,9 @@ impl Forwards {
         let mut message_bytes = 0;
         for (call, mut submitted) in batch {
             let proposal_bytes = submitted.proposal.length();
-            let exceeds_limit = message_bytes + proposal_bytes > Knob::CommandBatchBytes.or(BATCH_BYTES_MAX);
+            // A knob lets the simulator lower the limit.
+            let message_bytes_max = Knob::CommandBatchBytes.or(BATCH_BYTES_MAX);
+            let exceeds_limit = message_bytes + proposal_bytes > message_bytes_max;
             if exceeds_limit && !proposals.is_empty() {
                 cx.send_to(
                     leader,
@@ -187,6 +191,7 @@ impl Forwards {
         }
         self.pending_forwards.remove(&call.number);
         let reply = match reply {
+            // `Opened` and `Expired` refer to a session. `Ordered` is the reply to a metadata command.
             reply @ (Reply::Done { .. }
             | Reply::Opened { .. }
             | Reply::Ordered { .. }

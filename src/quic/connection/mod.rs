@@ -78,6 +78,7 @@ pub(super) async fn wait_until_accepted(connection: Connection) -> Result<Connec
     // quinn has no future for the server's HANDSHAKE_DONE frame, so poll the count of those received.
     while connection.stats().frame_rx.handshake_done == 0 {
         let interval = (connection.rtt() / 4).clamp(HANDSHAKE_POLL_MIN, HANDSHAKE_POLL_MAX);
+        // If the timeout fires, the connection is still open.
         if let Ok(error) = timeout(interval, connection.closed()).await {
             return Err(error);
         }
@@ -177,6 +178,7 @@ impl FrameReader {
                 }
                 Decoded::Skipped { kind } => {
                     self.on_frame_removed(buffered_bytes);
+                    // Release the memory that was reserved for the skipped frame.
                     drop(self.take_last_reservation());
                     tracing::debug!(kind, "skipped a frame of unknown kind");
                 }
@@ -204,7 +206,7 @@ impl FrameReader {
         }
     }
 
-    /// Reserves memory for the whole frame, and reads more of it. Returns `false` if the stream has ended.
+    /// Reserves memory for the whole frame, and reads more of it. Returns `false` if the stream has ended or failed.
     async fn read_more(&mut self, missing_bytes: usize) -> Result<bool, CloseReason> {
         let frame_bytes = self.buffer.len() + missing_bytes;
         if frame_bytes > QUOTA_EXEMPT_BYTES_MAX

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   log of a partition    0 ─── segment 3 ─── 410 ─ segment 4 ─ 598 ─── segment 7 ─── 912      extents
-//!   segment 4             positions of its batches: see `positions`
+//!   segment 4             byte positions of its batches: see the module `positions`
 //! ```
 //!
 //! The positions of all batches may not fit into memory. So the index only knows in which segment a batch is.
@@ -111,7 +111,7 @@ impl IndexedLog {
 }
 
 impl Index {
-    /// Sets the bounds of a log, from the state record that follows released segments.
+    /// Sets the bounds of a log during recovery. If its earlier segments were released, only the store's state record has them.
     ///
     /// The log may then lack extents. The replay adds them when it reaches the later segments to which their batches were moved.
     pub(super) fn set_bounds(&mut self, bounds: LogBounds) {
@@ -125,7 +125,7 @@ impl Index {
 
     /// Returns whether the segments from `first_segment` on contain every record of every log.
     pub(super) fn is_complete_from(&self, first_segment: u64) -> bool {
-        let is_complete = |log: &IndexedLog| {
+        let has_no_gaps = |log: &IndexedLog| {
             let mut covered_end = log.start;
             for extent in &log.extents {
                 if extent.first > covered_end {
@@ -136,7 +136,7 @@ impl Index {
             covered_end == log.end
         };
         let needs_earlier_segment = self.live.range(..first_segment).next().is_some();
-        !needs_earlier_segment && self.logs.values().all(is_complete)
+        !needs_earlier_segment && self.logs.values().all(has_no_gaps)
     }
 
     /// Returns whether the live data of each segment is the sum of its extents.
@@ -288,6 +288,7 @@ impl Index {
         match operation {
             // An append always arrives as `LocatedChange::Appended`.
             What::Append(_) => {}
+            // The log is replaced by an empty one that begins at `start`.
             What::Restart(start) => {
                 let Some(old_log) = logs.insert(partition, IndexedLog::new(*start)) else { return };
                 for removed_extent in &old_log.extents {
@@ -300,6 +301,7 @@ impl Index {
                     subtract_from_live_data(live, removed_extent);
                 }
             }
+            // `Truncate` deletes the records from `end` on, and `Trim` those before `start`.
             What::Truncate(end) => {
                 let Some(log) = logs.get_mut(&partition) else { return };
                 log.end = log.end.min(*end).max(log.start);

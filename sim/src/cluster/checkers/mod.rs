@@ -144,7 +144,7 @@ use self::steps::Steps;
 use self::uneven_clocks::UnevenClocks;
 use crate::kit::rule::broken;
 
-/// All checkers of a run.
+/// All checkers of a run. A `u64` that stands for a node is the value of its [`NodeId`].
 #[derive(Default)]
 pub struct Checkers {
     /// Rules that are not checked, for example to see whether other rules catch the same bug.
@@ -171,7 +171,7 @@ pub struct Checkers {
     one_cluster: OneCluster,
     session_ids: SessionIds,
     fencing_tokens: FencingTokens,
-    /// The checkers' own replica of the cluster state, built from the committed log.
+    /// The checkers' own replica of the cluster state, built from the committed log. It also checks partition reassignments.
     replayed_log: CompleteCopies,
     /// Checks the metadata of the survivor after a forced recovery.
     survivor_metadata: Survivor,
@@ -197,6 +197,7 @@ pub struct Checkers {
     vote_promises: Promises,
     /// Whether leaders use read leases. Then an uneven clock does not excuse a voter that breaks its promise.
     has_read_leases: bool,
+    /// Checks that no node disrupts a working leader, and that no leader outlasts its quorum.
     disruption: Disruption,
     /// Checks that the work of each step is bounded.
     steps: Steps,
@@ -216,16 +217,16 @@ pub struct Checkers {
     pub(crate) backup_bytes: usize,
     /// Bytes of application state that nodes have fetched so far to replace a missing state.
     pub(crate) fetched_bytes: u64,
-    /// The time in which the cluster must recover from the faults. It has nothing to do with a forced recovery.
+    /// The time in which the cluster must become healthy again after the faults.
     pub(crate) recovery_period: Recovery,
     /// Knows when a clock has jumped or drifted.
     uneven_clocks: UnevenClocks,
-    /// Knows when calls must succeed.
+    /// Checks availability: a client's call succeeds if the nodes that it needs are free of faults.
     service: Service,
     health: Health,
     /// Checks that each request gets exactly one reply.
     request_replies: Conservation,
-    /// Counts the checks and the exemptions.
+    /// Counts the checks, and the *exemptions*: cases that are left unchecked for a documented reason.
     tally: Tally,
     /// Simulated time since the run began.
     now: Duration,
@@ -246,11 +247,11 @@ pub struct Checkers {
     nodes_with_full_disk: BTreeSet<u64>,
     /// Nodes on whose disks a fault has corrupted partition records.
     nodes_with_corrupt_records: BTreeSet<u64>,
-    /// Description of damage that could be repaired, and is still there.
+    /// Description of disk damage that a node should be able to repair, but has not repaired yet.
     unrepaired_damage: Option<String>,
     /// Nodes whose disks were wiped at least once.
     wiped_nodes: BTreeSet<u64>,
-    /// The value of `last_index` at the latest wipe of a disk.
+    /// Last index of the longest log at the time of the latest wipe of a disk.
     last_index_at_wipe: LogIndex,
     /// Nodes whose stores were quarantined and that have made nothing durable since.
     awaiting_first_write: BTreeSet<u64>,
@@ -259,7 +260,7 @@ pub struct Checkers {
     /// Nodes that a planned fault makes send forged messages.
     forging_nodes: BTreeSet<u64>,
     /// Divergence that a node has reported in this step. It becomes a violation only after the commands of the step were
-    /// checked, because a violation in one of those describes the cause better.
+    /// checked, because a violation in a command describes the cause better.
     pending_divergence: Option<String>,
     has_stopped_checking: bool,
     /// The first violation. Later ones may be consequences of it and are ignored.
@@ -295,7 +296,7 @@ impl Checkers {
         self.violation.as_ref()
     }
 
-    /// Records the verdict of a checker.
+    /// Records the verdict of a checker. Only the first violation of a rule that is not ignored is kept.
     pub fn record_verdict(&mut self, verdict: Verdict) {
         let Err(violation) = verdict else { return };
         if !self.has_failed() && !self.ignored_rules.contains(&violation.rule) {

@@ -51,6 +51,7 @@ pub(super) async fn evict(actor: Actor) {
     let operator = actor.open_client(Caller::Operator);
     let rounds = async {
         actor.wait_until(actor.shape().faults_until).await;
+        // The loop ends only when `until_phase` cancels it.
         for round_number in 0..u64::MAX {
             sleep(actor.random_millis(100, 1000)).await;
             let methods = [EvictionMethod::Revoke, EvictionMethod::Withdraw, EvictionMethod::EndSession];
@@ -98,6 +99,7 @@ impl Round<'_> {
         // The holder gets permission for its lock, and takes it.
         operator.restrict(principal, grants.clone()).await?;
         ensure_that(client.own_grants().await?.as_ref() == Some(&grants), "a client reads its grants")?;
+        // The lease outlasts the wait for the loss, so its expiry cannot be the cause.
         let lease = client.lease(loss_timeout * 2).await?;
         let guard = lease.lock(&lock_name).await?;
         ensure_that(self.is_lock_held().await?, "the operator sees the lock")?;
@@ -118,7 +120,7 @@ impl Round<'_> {
             }
         };
         let mut late_write = guard.set_value("late").await;
-        // A node that has missed the change can forward the command and lose track of it. The retry is then refused.
+        // A node that has not learned of the eviction yet may report an unknown outcome. The retry must then be denied.
         let has_lost_access = expected_denial.is_some();
         if has_lost_access && matches!(late_write, Err(ClientError::Unknown(_))) {
             late_write = guard.set_value("later").await;
@@ -144,15 +146,16 @@ impl Round<'_> {
                 operator.end_sessions(selector, Release::UnsafeImmediate).await?;
             }
         }
+        let lock_timeout = loss_timeout / 2;
         let relock_result =
-            client.lease(loss_timeout).await?.with_timeout(loss_timeout / 2).lock(&lock_name).await;
+            client.lease(loss_timeout).await?.with_timeout(lock_timeout).lock(&lock_name).await;
         let is_still_held = matches!(relock_result, Err(ClientError::NotFree));
         ensure_that(!is_still_held, "the lock is released when that is possible")?;
         ensure_that(lost_lease.remaining().is_none(), "a lost lock stays lost")?;
         Ok(relock_result?.release().await?)
     }
 
-    /// Returns whether a session of the holder has a place in a lock's queue at which it does not wait.
+    /// Returns whether the operator sees a session of the holder that holds a lock. A *place* is an entry in a lock's wait queue.
     async fn is_lock_held(&self) -> Result<bool, ClientError> {
         let sessions = self.operator.sessions(SessionSelector::Of(self.principal)).await?;
         Ok(sessions.iter().flat_map(|session| &session.places).any(|place| !place.is_waiting))

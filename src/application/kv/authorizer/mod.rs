@@ -22,6 +22,7 @@ fn check_command(permissions: &Permissions<'_>, command: &[u8]) -> Result<(), De
         let transaction = decoded.map_err(|_| malformed_request_denial())?;
         return check_transaction(permissions, &transaction);
     }
+    // Bytes that lack the prefix of a transaction are a command on a single key.
     match codec::decode_borrowed(command).map_err(|_| malformed_request_denial())? {
         BorrowedCommand::Get { key } => check_key(permissions, Access::Read, key),
         BorrowedCommand::Put { key, .. } | BorrowedCommand::CompareAndSet { key, .. } => {
@@ -100,6 +101,7 @@ fn check_system_range(permissions: &Permissions<'_>, access: Access, range: &Ran
     if granted_prefixes.any(|prefix| prefix.starts_with(SYSTEM_PREFIX) && is_within(prefix)) {
         return Ok(());
     }
+    // These are the keys that have an exact grant.
     let mut granted_keys = permissions.names(access, Resource::Key);
     if range.is_single_key() && granted_keys.any(|granted_key| range.start() == granted_key) {
         return Ok(());
@@ -119,8 +121,8 @@ fn check_system_range(permissions: &Permissions<'_>, access: Access, range: &Ran
         }
     }
 
-    // The holder of a lock stores a description of its session. So a client with a grant for any lock may read all
-    // descriptions, and write that of its own session.
+    // The holder of a lock stores a description of its session under a system key. So a client with a grant for any lock
+    // may read all descriptions, and write the description of its own session.
     let is_accessible_description = match access {
         Access::Read => is_within(system::DESCRIPTIONS_PREFIX),
         Access::Write => permissions.session.is_some_and(|session| is_within(&system::description(session))),

@@ -46,7 +46,7 @@ pub(in crate::node) struct LeaseTimer {
     next_append_at: Instant,
     /// Time since which a due timer waits for the throttle to admit its entry. `None` if no timer waits.
     due_since: Option<Instant>,
-    /// The last burst of timer entries in this term. `None` once no timer is left that was due at the time of that burst.
+    /// The last burst of timer entries in this term. `None` once all timers that were due at its timestamp have fired.
     burst: Option<Burst>,
     /// Whether the state machine may have queries that use the time. The key-value store has none.
     may_query_time: bool,
@@ -68,6 +68,7 @@ fn next_checkpoint_time(cx: &Context) -> Option<ClusterTime> {
 }
 
 fn has_valid_join_token(cx: &Context) -> bool {
+    // Tokens measure cluster time as the duration since bootstrap, which `elapsed` returns.
     let applied_time = cx.cluster_state.time().elapsed();
     cx.cluster_state.enrollment().valid_token_expiries(applied_time).next().is_some()
 }
@@ -92,7 +93,7 @@ impl LeaseTimer {
         self.may_query_time && cx.metadata().feature_level() >= TIME_ANNOUNCEMENTS
     }
 
-    /// Returns whether the entries that this leader has appended for the time are on its disk.
+    /// Returns whether the time entries that this leader has appended are on its disk. It is `true` on other nodes.
     pub(in crate::node) fn is_cluster_time_durable(&self, cx: &Context) -> bool {
         !cx.is_leader() || cx.indexes().is_none_or(|indexes| indexes.persisted >= self.awaited_index)
     }
@@ -104,8 +105,8 @@ impl LeaseTimer {
 
     /// Appends a burst of timer entries, if a timer is due and the throttle admits it.
     pub(in crate::node) fn fire_due_timers(&mut self, cx: &mut Context, throttle: &Throttle) {
-        // A burst is forgotten as soon as it has fired all of its timers. If a later command sets a deadline in the past, the
-        // next burst therefore does not grow.
+        // The next burst grows only if the last one was too short to fire all due timers. So forget a burst that was long
+        // enough at once, before a later command sets a deadline in the past and makes it look too short.
         if let Some(burst) = self.burst
             && timer_deadline(cx).is_none_or(|next_deadline| next_deadline > burst.time)
         {
@@ -121,6 +122,7 @@ impl LeaseTimer {
         self.due_since = None;
         if is_timer_due(cx) {
             let burst = Burst::plan(self.burst, cx, throttle, due_since);
+            // To seal an entry is to encode it with a timestamp.
             let timer_entry = ControlEntry::Timer.seal(burst.time);
             let is_appended = self.append(cx, timer_entry, burst.entry_count);
             self.burst = is_appended.then_some(burst);
@@ -130,10 +132,11 @@ impl LeaseTimer {
     /// Appends one entry that has only the cluster time.
     fn append_time(&mut self, cx: &mut Context) {
         let time_entry = seal_time(cx.cluster_time());
-        self.append(cx, time_entry, 1);
+        let count = 1;
+        self.append(cx, time_entry, count);
     }
 
-    /// Appends `count` copies of an encoded (*sealed*) entry. Returns `false` if Raft has dropped them.
+    /// Appends `count` copies of an encoded entry. Returns `false` if Raft has dropped them.
     fn append(&mut self, cx: &mut Context, entry: Bytes, count: u32) -> bool {
         let previous_last_index = cx.last_index();
         let raft = cx.raft.as_mut().expect("only a leader appends");
@@ -162,8 +165,9 @@ impl Part for LeaseTimer {
         let timer_due_time = if self.due_since.is_none() { timer_deadline(cx) } else { None };
         // The start of the leadership is in the past, so an announcement is due at once.
         let announcement_time = self.must_announce_time.then_some(leadership_start.cluster_time);
+        let session_expiry_time = cx.cluster_state.next_expiry();
         let pending_times =
-            [cx.cluster_state.next_expiry(), timer_due_time, next_checkpoint_time(cx), announcement_time];
+            [session_expiry_time, timer_due_time, next_checkpoint_time(cx), announcement_time];
         let earliest_time = pending_times.into_iter().flatten().min()?;
         // Cluster time has advanced with the local clock since this leadership began.
         let time_into_leadership =

@@ -34,7 +34,7 @@ impl<A: Application> Inspect<A::Machine> for A {
     }
 }
 
-/// The observer of one process.
+/// The observer of one process. Its state machine is wrapped in [`Recorded`], which keeps the executed commands for the checkers.
 pub(crate) struct Probe<A> {
     /// Number of the host, by which the trace and the faults know it.
     host: u64,
@@ -51,7 +51,7 @@ pub(crate) struct Probe<A> {
 
 impl<A> Probe<A> {
     pub(crate) fn new(host: u64, node_id: u64, site: Site, app: A) -> Probe<A> {
-        // The picture is the HTML timeline of the run.
+        // `draw` updates the picture, which is the HTML timeline of the run.
         lock(&site.trace).draw(|picture| picture.add_node_start(sim_nanos(), host));
         Probe { host, node_id, site, app, output_count: 0, first_step_outputs: Some(Vec::new()) }
     }
@@ -65,12 +65,12 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
     fn input(&mut self, now: Instant, input: &Input) {
         self.record_in_trace(&Record::Input { node: self.host, now: now.as_nanos(), input });
         let mut checkers = lock(&self.site.checkers);
-        // This sets the time for all rules but the one about the age of records, which is not checked on these hosts.
+        // Retention by age is not checked on these hosts.
         checkers.set_time_without_ages(sim_nanos());
         checkers.on_input(self.node_id, input);
         if let Input::WriteFailed { reason, .. } | Input::SnapshotFailed { reason } = input {
-            let is_explained = lock(&self.site.node_faults).attribute_write_failure(self.host);
-            if !is_explained && !checkers.is_damaged(self.node_id) {
+            let is_caused_by_fault = lock(&self.site.node_faults).attribute_write_failure(self.host);
+            if !is_caused_by_fault && !checkers.is_damaged(self.node_id) {
                 let description =
                     format!("node {} halts: a write failed on a sound disk: {reason}", self.node_id);
                 checkers.record_violation(Rule::Invariant, description);
@@ -81,7 +81,7 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
     fn timeout(&mut self, now: Instant) {
         self.record_in_trace(&Record::Timeout { node: self.host, now: now.as_nanos() });
         let mut node_faults = lock(&self.site.node_faults);
-        // A drifting clock has an effect as soon as it fires a timer.
+        // The report counts the faults that had an effect. A drifting clock has one as soon as it fires a timer.
         if node_faults.is_active(self.host, FaultKind::ClockDrift) {
             node_faults.count_effect(self.host, FaultKind::ClockDrift);
         }
@@ -130,7 +130,7 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
             self.app.check_applied_state(&mut checkers, self.node_id, node.state_machine().machine());
         }
 
-        // The state of Raft and of the sessions.
+        // The state of Raft and of the sessions. `standing` returns the soft state.
         checkers.on_step(self.node_id, node.standing(), node.indexes());
         checkers.on_step_end(self.node_id, node, now);
         checkers.on_sessions_ended(self.node_id, &node.state_machine().take_ended_sessions());
@@ -138,7 +138,7 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         if let Some(soft_state) = node.standing()
             && node.has_committed_in_its_term()
         {
-            // The term of such a leader is its fencing token.
+            // A leader that has committed an entry of its term uses that term as its fencing token.
             checkers.check_token(self.node_id, soft_state.term);
         }
 

@@ -1,7 +1,8 @@
-//! Draws what the operator does to the production cluster, and to the test systems beside it.
+//! Performs random actions of an operator on the production cluster, and on the test systems beside it.
 //!
 //! A *test system* is a cluster that the operator recovers or restores from a backup of production, as a drill. That begins
-//! a later *generation* of the cluster. It *supersedes* the nodes of production if it takes a member's place, and they halt.
+//! a later *generation* of the cluster. If a test system takes the address or the ID of a stopped member (a *takeover*), it
+//! *supersedes* the nodes of production, and they halt. A *lineage* is a cluster ID with a generation.
 
 use rivven_cluster::id::NodeId;
 use rivven_cluster::node::{Caller, Lineage, Reply, Request, Storage as _};
@@ -123,7 +124,7 @@ impl Operator<'_> {
         self.site.fleet.pick(&members)
     }
 
-    /// Returns a host without a member, and stops any test system on it. It prefers idle hosts that production has retired.
+    /// Returns a host without a member, and stops any test system on it. Prefers *retired* hosts: idle ones that had a member.
     fn vacate_random_host(&mut self) -> HostNumber {
         let site = &mut *self.site;
         let mut candidates: Vec<HostNumber> =
@@ -209,7 +210,7 @@ impl Operator<'_> {
         let site = &mut *self.site;
         // All other members form one side of the partition, so the test systems are on the side of this member.
         site.fleet.isolated_hosts =
-            site.member_hosts.iter().filter(|(node, _)| **node != member).map(|(_, host)| *host).collect();
+            site.member_hosts.iter().filter(|(id, _)| **id != member).map(|(_, host)| *host).collect();
         let duration_millis = site.fleet.pick(&[2000, 3600, 6000]);
         site.run_for_millis(duration_millis);
         site.fleet.isolated_hosts.clear();
@@ -286,6 +287,7 @@ impl Operator<'_> {
         }
         let leader_host = site.fleet.pick(&leader_hosts);
         let leader = site.fleet.node(leader_host);
+        // An ID is unused if it belongs to no current, suspended or removed member.
         let is_unused =
             |id: &NodeId| leader.membership().is_some_and(|membership| !membership.has_known(*id));
         let id = (1..=u64::MAX).map(node_id).find(is_unused).expect("few IDs are used");
@@ -367,6 +369,7 @@ impl Operator<'_> {
             if may_lost_nodes_move && self.site.fleet.rng.chance(1, 3) {
                 let new_host = self.vacate_random_host();
                 lost_installation.config.address = address(new_host);
+                // This also keeps later calls of `vacate_random_host` from choosing the same host.
                 self.site.member_hosts.insert(member, new_host);
             }
             lost_nodes
@@ -406,6 +409,7 @@ impl Operator<'_> {
         for round in 0..round_count {
             let is_second_round = round > 0;
             for LostNode { host, mut installation } in lost_nodes.clone() {
+                // In the first round, the node has not halted yet, so there is nothing to undo.
                 let had_halted = undo_halt(&mut installation);
                 assert_eq!(had_halted, is_second_round, "the disk of host {host} records why it has halted");
                 site.fleet.install(host, installation);
@@ -428,8 +432,8 @@ impl Operator<'_> {
                 site.fleet.hosts_with_lineage(lost_lineage).is_empty(),
                 "lost nodes still run beside their successor"
             );
-            site.marks
-                .add(if is_second_round { Mark::ResumedBesideProduction } else { Mark::LostNodesHalted }, 1);
+            let mark = if is_second_round { Mark::ResumedBesideProduction } else { Mark::LostNodesHalted };
+            site.marks.add(mark, 1);
             // The next round starts from the disks as this one has left them.
             for LostNode { host, installation } in &mut lost_nodes {
                 *installation = site.fleet.installations[host].clone();
@@ -440,7 +444,7 @@ impl Operator<'_> {
 
 /// Undoes the halt of a superseded node, as the `resume` command does. Returns whether there was a halt to undo.
 fn undo_halt(installation: &mut Installation) -> bool {
-    let durable = installation.disk.recover().expect("memory does not fail");
-    let Some(resume_batch) = durable.resume() else { return false };
+    let durable_state = installation.disk.recover().expect("memory does not fail");
+    let Some(resume_batch) = durable_state.resume() else { return false };
     installation.disk.write(&resume_batch).is_ok()
 }
