@@ -111,7 +111,7 @@ impl Process {
             Ok((_, metadata)) => metadata,
             Err(error) => return Some(error.to_string()),
         };
-        match metadata.node(id).map(|record| record.state) {
+        match metadata.node(id).map(|node_record| node_record.state) {
             Some(NodeState::Active) => None,
             Some(state) => Some(format!("its state for partitions is {state:?}")),
             None => Some("it has not registered for partitions".to_owned()),

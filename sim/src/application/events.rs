@@ -123,7 +123,7 @@ impl Subscriber for Collector {
     fn event(&self, event: &Event<'_>) {
         let Some(journal) = current_journal() else { return };
         // Events of a process that has crashed or is exiting are not recorded.
-        let Some(actor) = journal.live_actor() else { return };
+        let Some(actor_lane) = journal.live_actor() else { return };
         if journal.is_exiting() {
             return;
         }
@@ -133,13 +133,13 @@ impl Subscriber for Collector {
         let level = event.metadata().level();
         if EventSource::of(event.metadata()) == EventSource::Node {
             // A node runs in the process of the application, but has its own lane in the timeline.
-            let lane = if let Lane::Application(host) = actor { Lane::Node(host) } else { actor };
+            let lane = if let Lane::Application(host) = actor_lane { Lane::Node(host) } else { actor_lane };
             journal.record_node_event(lane, &format!("{level:<5} {}", event_text.trim_start()));
             return;
         }
         let span_prefix = with_spans(|spans| spans.format_parent(event.parent(), event.is_contextual()));
         journal.record_application_event(
-            actor,
+            actor_lane,
             &format!("{level:<5} {}", span_prefix.unwrap_or_default()),
             event_text.trim_start(),
         );

@@ -289,9 +289,9 @@ fn replay_plan(
 /// Runs the seeds that `RIVVEN_SEED` selects, or else `test_seeds`, and checks that they reach all situations.
 fn run_seeds(runner: &Runner, test_seeds: Range<u64>, invocation: &Invocation) -> Result<Summary, Failure> {
     let seed_count = |seeds: &Range<u64>| seeds.end - seeds.start;
-    let seeds_from_environment = selected_seeds();
-    let is_single_seed_selected = seeds_from_environment.as_ref().is_some_and(|seeds| seed_count(seeds) == 1);
-    let seeds = seeds_from_environment.unwrap_or(test_seeds.clone());
+    let seed_override = selected_seeds();
+    let is_single_seed_selected = seed_override.as_ref().is_some_and(|seeds| seed_count(seeds) == 1);
+    let seeds = seed_override.unwrap_or(test_seeds.clone());
     // With fewer seeds than the test asks for, a situation may be missed by chance.
     let has_enough_seeds = seed_count(&seeds) >= seed_count(&test_seeds);
     let plan_of_first_seed = Plan::empty(seeds.start, runner.settings.node_count);
@@ -349,8 +349,8 @@ fn sweep(
 }
 
 fn save_log(outcome: &Outcome, file_stem: &str, invocation: &Invocation) {
-    let log_file = invocation.save(&format!("{file_stem}.log"), &outcome.log_text());
-    eprintln!("Log: {}", describe_file(&log_file));
+    let write_result = invocation.save(&format!("{file_stem}.log"), &outcome.log_text());
+    eprintln!("Log: {}", describe_file(&write_result));
 }
 
 impl fmt::Debug for Simulation {

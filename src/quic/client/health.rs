@@ -156,11 +156,11 @@ impl ClusterHealth {
     /// [`tolerated_failures`](Self::tolerated_failures).
     #[must_use]
     pub fn is_healthy(&self) -> bool {
-        let is_healthy = |member: &MemberHealth| {
+        let is_member_healthy = |member: &MemberHealth| {
             member.not_ready.is_none() && member.problems.is_empty() && member.alarms.is_empty()
         };
         let are_members_healthy =
-            self.members.iter().all(is_healthy) && self.suspended.is_empty() && !self.has_clock_skew();
+            self.members.iter().all(is_member_healthy) && self.suspended.is_empty() && !self.has_clock_skew();
         let are_partitions_healthy = self.leaderless == 0 && self.under_replicated == 0;
         self.leader.is_some() && are_members_healthy && are_partitions_healthy
     }
@@ -169,8 +169,8 @@ impl ClusterHealth {
     #[must_use]
     pub fn has_clock_skew(&self) -> bool {
         let wall_clocks = || self.members.iter().filter_map(|member| member.vitals()?.wall_clock);
-        let Some(earliest_clock) = wall_clocks().min() else { return false };
-        wall_clocks().any(|clock| clock - earliest_clock >= CLOCK_SKEW_SECONDS_MAX)
+        let Some(earliest_seconds) = wall_clocks().min() else { return false };
+        wall_clocks().any(|clock_seconds| clock_seconds - earliest_seconds >= CLOCK_SKEW_SECONDS_MAX)
     }
 }
 
@@ -184,9 +184,9 @@ impl MemberHealth {
     fn advance_wall_clock(&mut self, elapsed: Duration) {
         if let Some(health) = &mut self.health
             && let Some(vitals) = &mut health.vitals
-            && let Some(clock) = &mut vitals.wall_clock
+            && let Some(clock_seconds) = &mut vitals.wall_clock
         {
-            *clock = clock.saturating_add(elapsed.as_secs());
+            *clock_seconds = clock_seconds.saturating_add(elapsed.as_secs());
         }
     }
 }
@@ -398,39 +398,44 @@ fn fill_in_lags(members: &mut [MemberHealth], member_list: &Members) {
 ///
 /// Any ready node could become the leader, so the voters and each ISR are counted from their worst connected node.
 fn spare_node_count(ready_members: &ReadyMembers, member_list: &Members, metadata: &Metadata) -> usize {
-    let spare_count = |nodes: &[NodeId], needed: usize| {
+    let count_tolerated = |nodes: &[NodeId], needed: usize| {
         let reachable_min = reachable_counts(nodes, ready_members).min().unwrap_or(0);
         reachable_min.saturating_sub(needed)
     };
     let voters = voters_of(member_list);
-    let mut spare_min = spare_count(&voters, quorum_size(&voters));
+    let mut tolerated_min = count_tolerated(&voters, quorum_size(&voters));
     for (_, topic) in metadata.topics() {
         for partition_state in &topic.partitions {
             let min_in_sync = partition_state.min_in_sync(topic.spec.min_in_sync);
-            spare_min = spare_min.min(spare_count(&partition_state.in_sync, min_in_sync));
+            tolerated_min = tolerated_min.min(count_tolerated(&partition_state.in_sync, min_in_sync));
         }
     }
-    spare_min
+    tolerated_min
 }
 
 fn examine_partitions(metadata: &Metadata) -> PartitionFindings {
     let racks = Racks::of(metadata);
-    let mut under_replicated = 0;
+    let mut under_replicated_count = 0;
     let mut crowded = Vec::new();
     for (_, topic) in metadata.topics() {
-        for (partition, partition_state) in (0..).zip(&topic.partitions) {
+        for (partition_number, partition_state) in (0..).zip(&topic.partitions) {
             if racks.is_under_replicated(partition_state, topic.spec.replicas) {
-                under_replicated += 1;
+                under_replicated_count += 1;
             }
             if let Some(CrowdedRack { rack, replicas }) =
                 racks.find_crowded_rack(partition_state.original_replicas())
             {
                 let topic = topic.spec.name.clone();
-                crowded.push(CrowdedPartition { topic, partition, rack: rack.to_owned(), replicas });
+                crowded.push(CrowdedPartition {
+                    topic,
+                    partition: partition_number,
+                    rack: rack.to_owned(),
+                    replicas,
+                });
             }
         }
     }
-    PartitionFindings { under_replicated, crowded }
+    PartitionFindings { under_replicated: under_replicated_count, crowded }
 }
 
 /// Returns, for each ready node in `nodes`, how many ready nodes in `nodes` have a two-way connection with it, including itself.
@@ -463,12 +468,12 @@ fn stop_obstacle(
     };
     let voters = voters_of(member_list);
     // Raft elects a voter that reaches a quorum, so the best connected voter counts.
-    let reachable_voters = reachable_counts(&without_node(&voters), ready_members).max().unwrap_or(0);
+    let reachable_voter_count = reachable_counts(&without_node(&voters), ready_members).max().unwrap_or(0);
     let needed = quorum_size(&voters);
     // The quorum is checked even if `node` is a learner. The successful read of the metadata does not prove a quorum, because
     // the leader may have answered under its lease.
-    if reachable_voters < needed {
-        return Some(StopObstacle::Quorum { ready: reachable_voters, needed });
+    if reachable_voter_count < needed {
+        return Some(StopObstacle::Quorum { ready: reachable_voter_count, needed });
     }
     let mut endangered_count = 0;
     let mut first_endangered = None;
@@ -477,18 +482,18 @@ fn stop_obstacle(
         let Some(topic) = metadata.topic(partition_id.topic) else { continue };
         let remaining_isr = without_node(&partition_state.in_sync);
         // The controller may elect any replica in the ISR, so the worst connected one counts.
-        let reachable_replicas = reachable_counts(&remaining_isr, ready_members).min().unwrap_or(0);
-        if reachable_replicas < partition_state.min_in_sync(topic.spec.min_in_sync) {
+        let reachable_replica_count = reachable_counts(&remaining_isr, ready_members).min().unwrap_or(0);
+        if reachable_replica_count < partition_state.min_in_sync(topic.spec.min_in_sync) {
             endangered_count += 1;
             if first_endangered.is_none() {
                 first_endangered = Some((&topic.spec.name, partition_id.number));
             }
         }
     }
-    first_endangered.map(|(topic, partition)| StopObstacle::Partitions {
+    first_endangered.map(|(topic, partition_number)| StopObstacle::Partitions {
         count: endangered_count,
         topic: topic.clone(),
-        partition,
+        partition: partition_number,
     })
 }
 

@@ -49,8 +49,8 @@ impl RedbStorage {
         let mut logs = Logs::default();
         for row in bounds_table.iter().map_err(|error| self.storage_error(error))? {
             let (key, value) = row.map_err(|error| self.storage_error(error))?;
-            let (topic, number) = key.value();
-            let partition = partition_id(topic, number);
+            let (topic, partition_number) = key.value();
+            let partition = partition_id(topic, partition_number);
             let LogBounds { start, end, high_watermark } = self.decode_bounds(partition, value.value())?;
             // This adds an empty log, and the next loop inserts its batches.
             logs.begin(partition, start, end, high_watermark);
@@ -58,8 +58,8 @@ impl RedbStorage {
         for row in batch_table.iter().map_err(|error| self.storage_error(error))? {
             let (key, value) = row.map_err(|error| self.storage_error(error))?;
             let batch = self.decode_batch(key.value(), value.value())?;
-            let (topic, number, _first_offset) = key.value();
-            if let Some(log) = logs.get_mut(partition_id(topic, number)) {
+            let (topic, partition_number, _first_offset) = key.value();
+            if let Some(log) = logs.get_mut(partition_id(topic, partition_number)) {
                 log.place(Entry::of(&batch, ()));
             }
         }
@@ -319,9 +319,9 @@ impl RedbStorage {
     }
 
     fn decode_batch(&self, key: BatchKey, encoded: &[u8]) -> Result<Batch, StorageError> {
-        let (topic, number, first_offset) = key;
+        let (topic, partition_number, first_offset) = key;
         let description =
-            format!("the batch at {first_offset} of {}", describe_log(partition_id(topic, number)));
+            format!("the batch at {first_offset} of {}", describe_log(partition_id(topic, partition_number)));
         let batch: Batch = self.decode_value(&description, &batch_key_bytes(key), encoded)?;
         if batch.first != Offset::new(first_offset) {
             return Err(damage_error(
@@ -358,8 +358,8 @@ fn offsets_from(offset: Offset) -> RangeInclusive<u64> {
 
 /// Returns the key of a batch in the form that its checksum covers.
 fn batch_key_bytes(key: BatchKey) -> Vec<u8> {
-    let (topic, number, first_offset) = key;
-    [&topic.to_le_bytes()[..], &number.to_le_bytes(), &first_offset.to_le_bytes()].concat()
+    let (topic, partition_number, first_offset) = key;
+    [&topic.to_le_bytes()[..], &partition_number.to_le_bytes(), &first_offset.to_le_bytes()].concat()
 }
 
 /// Returns the key of a log's bounds in the form that their checksum covers: like the key of a batch at offset 0.

@@ -101,9 +101,9 @@ pub(super) fn recover(
     scope: &ReadScope<'_>,
 ) -> Result<RecoveredLog, StorageError> {
     // The path of the directory, for error messages.
-    let place = folder.place();
+    let directory_path = folder.place();
     let io_failure =
-        |error: io::Error| StorageError::Failed { place: place.clone(), reason: error.to_string() };
+        |error: io::Error| StorageError::Failed { place: directory_path.clone(), reason: error.to_string() };
     let listing = DirectoryListing::list(folder).map_err(io_failure)?;
     let spares = Spares::find(folder, &listing.names).map_err(io_failure)?;
 
@@ -122,15 +122,15 @@ pub(super) fn recover(
     mark_segments_replaced_by_gaps(&mut replay, &listing);
 
     // Step 2: check that nothing is missing.
-    let damage = first_damage_error(&place, &replay);
+    let first_damage = first_damage_error(&directory_path, &replay);
     if lacks_needed_data(&replay, &listing) {
         // If the replay has met a damaged record, the error names that record, which is more precise.
-        return Err(damage.unwrap_or_else(|| missing_segment_error(&place)));
+        return Err(first_damage.unwrap_or_else(|| missing_segment_error(&directory_path)));
     }
 
     // Step 3: reject or report damaged payloads.
     let rejects_damage = reads_everything || must_verify;
-    if let Some(error) = &damage {
+    if let Some(error) = &first_damage {
         if rejects_damage {
             return Err(error.clone());
         }
@@ -140,19 +140,26 @@ pub(super) fn recover(
 
     // Step 4: prepare the directory for writes.
     remove_leftovers(folder, &listing, &replay).map_err(io_failure)?;
-    let current = match &last_segment {
+    let current_segment = match &last_segment {
         Some(last_segment) => reopen_last_segment(folder, last_segment, &replay).map_err(io_failure)?,
         None => create_first_segment(folder, first_header, segment_bytes, &replay).map_err(io_failure)?,
     };
 
     // The batch positions of the last segment are needed only if it has live batches.
-    let positions = match last_segment {
+    let batch_positions = match last_segment {
         Some(last_segment) if replay.index.is_in_use(last_segment.info.number) => {
             scan_content(last_segment.content, last_segment.info.end)
         }
         Some(_) | None => BatchPositions::default(),
     };
-    Ok(RecoveredLog { spares, current, positions, replay, corrected_bits, damage })
+    Ok(RecoveredLog {
+        spares,
+        current: current_segment,
+        positions: batch_positions,
+        replay,
+        corrected_bits,
+        damage: first_damage,
+    })
 }
 
 /// The files that the directory had when the recovery began.
@@ -629,7 +636,7 @@ fn create_first_segment(
     replay: &Replay,
 ) -> io::Result<CurrentSegment> {
     let spare_file = None;
-    let current = CurrentSegment::create(
+    let current_segment = CurrentSegment::create(
         folder,
         first_header,
         segment_bytes,
@@ -638,7 +645,7 @@ fn create_first_segment(
         replay.checksum,
     )?;
     folder.sync_name()?;
-    Ok(current)
+    Ok(current_segment)
 }
 
 fn is_read_only(error: &io::Error) -> bool {

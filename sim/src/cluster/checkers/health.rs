@@ -59,13 +59,14 @@ impl Health {
     /// Returns the members that may rightly count as ready in a call that began at this time.
     pub(super) fn active_members(&self, membership: &Membership, called_at: Duration) -> BTreeSet<NodeId> {
         let is_active = |node: &NodeId| {
-            let is_running = self.last_step_at.get(&node.value()).is_some_and(|at| *at >= called_at);
+            let has_stepped_since_call =
+                self.last_step_at.get(&node.value()).is_some_and(|at| *at >= called_at);
             // A node stays ready for `CATCH_UP_VALIDITY` after it has last caught up with a leader.
             let is_in_contact = self
                 .last_contact_at
                 .get(&node.value())
                 .is_some_and(|at| *at + CATCH_UP_VALIDITY >= called_at);
-            is_running && is_in_contact
+            has_stepped_since_call && is_in_contact
         };
         membership.members().filter(is_active).collect()
     }

@@ -161,12 +161,12 @@ impl Fleet {
             }
             RecoveryCommand::Restore => {
                 let owner = Owner { cluster: "sim".parse().expect("a valid name"), node: id };
-                let mut file = Vec::new();
-                backup::back_up(&mut installation.disk, &owner, &mut file)
+                let mut backup_file = Vec::new();
+                backup::back_up(&mut installation.disk, &owner, &mut backup_file)
                     .expect("a member can be backed up");
                 installation.disk = MemoryStorage::default();
                 let mut backup =
-                    Backup::open(&file[..], &owner).expect("the backup is intact").at(wall_clock);
+                    Backup::open(&backup_file[..], &owner).expect("the backup is intact").at(wall_clock);
                 if let Some(seed) = cluster_id_seed {
                     backup = backup.independent(seed);
                 }
@@ -242,8 +242,8 @@ impl Fleet {
     }
 
     pub(super) fn run_for_millis(&mut self, millis: u64) {
-        let end = self.processes.now + Duration::from_millis(millis);
-        while self.processes.now < end {
+        let deadline = self.processes.now + Duration::from_millis(millis);
+        while self.processes.now < deadline {
             for host in self.running_hosts() {
                 self.update_links(host);
             }
@@ -264,16 +264,16 @@ impl Fleet {
             }
         }
         for (name, link) in changes {
-            let state = match link {
+            let link_state = match link {
                 Link::Up(peer_host) => LinkState::Up { node: self.installations[&peer_host].config.id },
                 Link::Dialing | Link::Down => LinkState::Down { reason: "no answer".to_owned() },
             };
             let own_id = self.node(host).id();
-            if state == (LinkState::Up { node: own_id }) {
+            if link_state == (LinkState::Up { node: own_id }) {
                 self.history.self_connected_nodes.insert(own_id);
             }
             self.links.entry(host).or_default().insert(name.clone(), link);
-            self.processes.handle(host, NodeInput::link(name, state));
+            self.processes.handle(host, NodeInput::link(name, link_state));
         }
         self.drain(host);
     }

@@ -77,8 +77,8 @@ fn get_request() -> Request {
 impl World {
     /// Returns whether a follower applies in time what the leader has applied so far.
     fn run_until_caught_up(&mut self, follower: NodeId, leader: NodeId, timeout: Duration) -> bool {
-        let leader_applied = self.processes.applied_index(leader);
-        self.run_until(timeout, |world| world.processes.applied_index(follower) >= leader_applied)
+        let leader_applied_index = self.processes.applied_index(leader);
+        self.run_until(timeout, |world| world.processes.applied_index(follower) >= leader_applied_index)
     }
 
     /// Returns the role, the term and the leader that a node knows, if it runs Raft.
@@ -132,8 +132,8 @@ fn reconnect_during_reads(world: &mut World) {
         world.write_and_await(leader, key, SMALL_VALUE_BYTES);
     }
     let reconnect_at = world.processes.now + SECOND / 10;
-    let leader_applied = world.processes.applied_index(leader);
-    while world.processes.applied_index(follower) < leader_applied {
+    let leader_applied_index = world.processes.applied_index(leader);
+    while world.processes.applied_index(follower) < leader_applied_index {
         assert!(world.processes.now < reconnect_at + SECOND, "reads keep a follower from its log");
         if world.processes.now >= reconnect_at {
             world.isolated_nodes.clear();

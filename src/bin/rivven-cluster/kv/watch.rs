@@ -32,12 +32,12 @@ enum RetryReason {
 pub(super) async fn watch(
     client: &Client,
     range: Range,
-    after: Option<LogIndex>,
+    after_index: Option<LogIndex>,
     format: &Format,
 ) -> Result<(), Failure> {
     // This scan makes the command fail if it lacks permission from the start. If it loses access later, the loop retries.
     client.scan(Scan { limit: 1, ..Scan::of(range.clone()) }).await?;
-    let mut watch = client.watch(range.clone(), after).await?;
+    let mut watch = client.watch(range.clone(), after_index).await?;
     let mut reported_reason: Option<RetryReason> = None;
     let mut needs_resync = false;
     // The keys that exist in the reader's view: those whose last printed change is a put.

@@ -54,15 +54,11 @@ impl PartitionReader {
         // member learns at once when it is at the end of the partition.
         let mut fetch_wait = Duration::ZERO;
         loop {
-            let resume_offset = consumer.position().map(RecordPosition::offset);
+            let read_offset = consumer.position().map(RecordPosition::offset);
             let result = {
                 let read = pin!(consumer.next_in(&self.memory_share, fetch_wait));
                 // A read that does not wait for records may have a backlog and wait long for memory, while the lag grows.
-                if fetch_wait.is_zero() {
-                    self.track_lag_during(resume_offset, read).await
-                } else {
-                    read.await
-                }
+                if fetch_wait.is_zero() { self.track_lag_during(read_offset, read).await } else { read.await }
             };
             // The memory stays reserved until this iteration ends.
             let (records, _reservation) = match result {
@@ -106,9 +102,9 @@ impl PartitionReader {
 
     /// Awaits a future, and keeps the lag up to date meanwhile.
     ///
-    /// `resume_offset` is the offset at which reading will begin, or `None` for the start of the log. It matters only before the
+    /// `read_offset` is the offset at which reading will begin, or `None` for the start of the log. It matters only before the
     /// first read.
-    async fn track_lag_during<T>(&self, resume_offset: Option<Offset>, future: impl Future<Output = T>) -> T {
+    async fn track_lag_during<T>(&self, read_offset: Option<Offset>, future: impl Future<Output = T>) -> T {
         let track_lag = async {
             loop {
                 sleep(LAG_REFRESH_INTERVAL).await;
@@ -117,7 +113,7 @@ impl PartitionReader {
                 let Ok(Ok(log_offsets)) = timeout(LAG_REFRESH_INTERVAL, fetch_offsets).await else {
                     continue;
                 };
-                let start_offset = match resume_offset {
+                let start_offset = match read_offset {
                     Some(offset) => offset.max(log_offsets.start),
                     None => log_offsets.start,
                 };

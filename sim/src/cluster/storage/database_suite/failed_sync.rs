@@ -52,8 +52,8 @@ pub fn survives_failed_syncs<R: DatabaseRig>(seed: u64) {
             if completes_pending_writes {
                 run.medium.settle();
             }
-            let crash_kind = *pick(&mut rng, &CRASH_KINDS);
-            run.medium.cut(crash_kind, &mut rng);
+            let crash_mode = *pick(&mut rng, &CRASH_KINDS);
+            run.medium.cut(crash_mode, &mut rng);
             // The database is dropped after the crash, so that its destructor cannot write.
             drop(database);
         }
@@ -116,11 +116,11 @@ impl<R: DatabaseRig> DatabaseRun<'_, R> {
 
     /// Asserts that a database that was just opened has all synced commits. Returns its last commit.
     fn check_recovery(&self, database: &R::Database) -> u64 {
-        let recovered = committed_contents(database);
-        let recovered_commit = last_commit(&recovered);
+        let recovered_contents = committed_contents(database);
+        let recovered_commit = last_commit(&recovered_contents);
         assert!(
             recovered_commit >= self.last_synced_commit
-                && self.history.get(to_usize(recovered_commit)) == Some(&recovered),
+                && self.history.get(to_usize(recovered_commit)) == Some(&recovered_contents),
             "after a failed sync, the database lacks commit {}, or the rows of commit {recovered_commit}; {EVICTION_ADVICE}",
             self.last_synced_commit
         );

@@ -251,7 +251,7 @@ impl Participant<'_> {
         let actor = self.actor;
         // Unlike `release`, `leave` waits until the other parties have left, too.
         let waits_for_others = actor.one_in(2);
-        let pass = || async {
+        let play_party = || async {
             sleep(actor.random_millis(0, 150)).await;
             let guard = actor.call(self.lease.barrier(name, BARRIER_SIZE)).await?;
             let tenure =
@@ -259,7 +259,7 @@ impl Participant<'_> {
             actor.observe(Observation::Held(tenure));
             if waits_for_others { actor.call(guard.leave()).await } else { actor.call(guard.release()).await }
         };
-        tokio::try_join!(biased; pass(), pass(), pass())?;
+        tokio::try_join!(biased; play_party(), play_party(), play_party())?;
         actor.hit(Mark::BarrierPassed);
         Ok(())
     }
