@@ -25,6 +25,7 @@ pub(super) struct Process {
     pub(super) control: NodeControl,
     /// Watch channels with the node's view of the leadership and the members.
     pub(super) watched: Watched,
+    /// Connects the sockets of the node and its clients to the network. A test cuts it to isolate the node.
     pub(super) cable: Cable,
     /// The ID of the node, if it hosts partitions.
     partition_host_id: Option<NodeId>,
@@ -44,6 +45,7 @@ impl Process {
         // start keeps them, which saves the peers a retransmission.
         let is_restart = builder.data_dir.exists();
         if is_restart {
+            // The socket does not block, and each call discards a whole datagram.
             let mut discarded = [0; 1];
             while port.socket.recv(&mut discarded).is_ok() {}
         }
@@ -60,8 +62,9 @@ impl Process {
             Ok(socket_cable.attach(environment?))
         });
         let observer = cluster_settings.replicas.observer(builder.config.id);
-        let partition_host_id = builder.config.partitioning.is_some().then_some(builder.config.id);
-        // A flight recording does not store this option, so it could not be replayed.
+        let hosts_partitions = builder.config.partitioning.is_some();
+        let partition_host_id = hosts_partitions.then_some(builder.config.id);
+        // A flight recording does not store `first_election_timeout`, so a node that used it could not be replayed.
         let is_recorded = builder.recorder.is_some();
         let first_election_timeout = if is_recorded { None } else { Some(staggered_election_timeout(id)) };
         let settings = NodeSettings {
@@ -90,7 +93,7 @@ impl Process {
         self.watched.leadership.has_changed().is_ok()
     }
 
-    /// Describes why the node is not ready. Fails if it has stopped.
+    /// Describes why the node is not ready, or returns `None` if it is ready. Fails if it has stopped.
     pub(super) async fn not_ready_reason(&self) -> Result<Option<String>, RaftNodeError> {
         let reply = self.control.handle.request(Caller::Operator, NodeRequest::Health.into()).await;
         match reply.as_ref().and_then(Health::from_reply) {

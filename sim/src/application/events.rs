@@ -59,6 +59,7 @@ impl EventSource {
 
 #[derive(Default)]
 struct Spans {
+    /// ID of the span that was created last. IDs count from 1.
     last_id: u64,
     open_by_id: SortedMap<u64, Span>,
     /// IDs of the spans that the running code has entered, outermost first.
@@ -108,6 +109,7 @@ struct Collector;
 
 impl Subscriber for Collector {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        // In `tracing`, a more severe level compares as lower.
         match EventSource::of(metadata) {
             EventSource::Application => *metadata.level() <= Level::DEBUG,
             EventSource::Library => *metadata.level() <= Level::INFO,

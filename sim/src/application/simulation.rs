@@ -269,7 +269,9 @@ fn replay_plan(
     let run = || runner.run_plan(plan, NO_TIME_LIMIT);
     let first_run = run();
     let outcome = runner.rerun_if_cold(first_run, run);
-    let has_missed_all_faults = !plan.faults.is_empty() && outcome.started_faults.iter().all(is_scripted);
+    // Scripted faults come from the test itself, not from the plan.
+    let has_started_planned_fault = outcome.started_faults.iter().any(|fault| !is_scripted(fault));
+    let has_missed_all_faults = !plan.faults.is_empty() && !has_started_planned_fault;
     // A test that ends this early may not even have started its programs, which says nothing about the plan.
     let has_no_relevant_failure = matches!(outcome.cause(), None | Some(Cause::NeverStarted));
     if has_missed_all_faults && has_no_relevant_failure {
@@ -303,8 +305,7 @@ fn run_seeds(runner: &Runner, test_seeds: Range<u64>, invocation: &Invocation) -
     let summary = sweep(runner, seeds, &on_pass).map_err(|outcome| {
         Failure::new(&Explanation::of_seed(runner, *outcome), &FaultOrigin::Seed, invocation)
     })?;
-    if let Some(failure) = Failure::of_unreached_situations(&summary, &plan_of_first_seed)
-        && has_enough_seeds
+    if has_enough_seeds && let Some(failure) = Failure::of_unreached_situations(&summary, &plan_of_first_seed)
     {
         return Err(failure);
     }
@@ -322,6 +323,7 @@ fn sweep(
     let summary = Mutex::new(Summary::new(&runner.settings.situations));
     for_each_seed(seeds, UNSHARDED, cpu_count(), |seed| {
         let mut outcome = runner.run_seed(seed);
+        // The first run of a process is *cold*: it initializes lazy statics, and can therefore differ from later runs.
         if seed == first_seed && outcome.failure.is_none() {
             outcome = runner.rerun_if_cold(outcome, || runner.run_seed(seed));
         }

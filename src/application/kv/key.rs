@@ -16,7 +16,7 @@ const ARRAY_BYTES: usize = 24;
 const LENGTH_OFFSET: usize = ARRAY_BYTES - 1;
 /// Maximum length of a short key: all of the array except the length byte.
 const SHORT_BYTES_MAX: usize = ARRAY_BYTES - 1;
-/// Size of the integers as which short keys are compared.
+/// Short keys are compared in words of this size.
 const WORD_BYTES: usize = size_of::<u64>();
 
 /// A key in the store.

@@ -89,7 +89,7 @@ pub enum Request {
         partition: PartitionId,
         /// The leader epoch that the caller expects the partition to have. `None` skips the check.
         epoch: Option<LeaderEpoch>,
-        /// Content of the request.
+        /// The request to the partition, such as to produce or to consume.
         ask: PartitionRequest,
     },
     /// Explains the partition controller's decisions about a node. Only the Raft leader can serve it.
@@ -134,7 +134,7 @@ pub enum Reply {
         /// ID of the session, which is the index of the log entry that opened it.
         session: LogIndex,
     },
-    /// The command's session has expired, or the client has already acknowledged the command's answer.
+    /// The command's session has expired, or the client has already confirmed that it has received the command's answer.
     ///
     /// This attempt was not applied, but an earlier one may have been.
     Expired,

@@ -71,7 +71,7 @@ pub enum NotReady {
     /// The node has replicas, and has not registered with the controller since it started.
     #[error("the node has not registered with the controller since it started")]
     Unregistered,
-    /// The node is not in the ISR of this many of its partitions that have a leader.
+    /// The node is missing from the ISR of this many of its partitions. Partitions without a leader do not count.
     #[error("the node is not in sync for {0} of its partitions")]
     OutOfSync(u64),
     /// The node's replicas cannot catch up because its disk is full.
@@ -168,7 +168,7 @@ impl Status {
 pub struct Members {
     /// ID of the leader, if known.
     pub leader: Option<NodeId>,
-    /// Whether the cluster is in joint consensus, that is, in the middle of a change of several members.
+    /// Whether the cluster is in joint consensus: in the middle of a change of several members.
     pub is_joint: bool,
     /// The members, in ascending order of ID.
     pub members: Vec<MemberStatus>,
@@ -255,7 +255,7 @@ pub struct GossipMember {
     pub address: SocketAddr,
     /// Whether SWIM considers the member alive, suspect or dead, or knows that it has left.
     pub state: swim::State,
-    /// The member's epoch, an extended SWIM incarnation number, to which `state` refers.
+    /// The epoch of the member to which `state` refers. An epoch extends SWIM's incarnation number.
     pub epoch: swim::Epoch,
     /// Time since the state last changed, in whole seconds.
     pub since: Duration,

@@ -87,7 +87,7 @@ pub struct MemberHealth {
     /// Its answer to [`Client::state_machine_status`].
     #[serde(skip)]
     pub machine: Option<MachineStatus>,
-    /// Its answer to [`Client::health`]. The wall clock in the vitals is advanced to the end of the whole call.
+    /// Its answer to [`Client::health`]. The wall clock in the vitals is advanced to the end of [`Client::cluster_health`].
     #[serde(skip)]
     pub health: Option<Health>,
 }
@@ -229,8 +229,8 @@ impl Client {
             member.stop_obstacle =
                 stop_obstacle(member.node, &ready_members, &member_list, metadata.as_ref());
         }
-        // A leader lists a committed membership change only once it has applied it, so `member_list` may be stale. Reading the
-        // metadata has waited until the change is applied, so a second list would show it.
+        // A leader lists a committed membership change only after applying it, so `member_list` may be stale. The read of the
+        // metadata has waited for all committed entries, so a second list would show the change.
         let may_stop_some_member = members.iter().any(|member| member.stop_obstacle.is_none());
         let needs_second_list = may_stop_some_member && !has_leader_confirmed_voters;
         if needs_second_list && !confirms_voters(&self.members().await?, &member_list) {
@@ -375,7 +375,7 @@ fn voters_of(member_list: &Members) -> Vec<NodeId> {
     member_list.members.iter().filter(|member| member.part == Part::Voter).map(|member| member.node).collect()
 }
 
-/// Sets the lag of each member, relative to the highest commit index that any member has reported.
+/// Sets the lag of each member: from its applied index, or else its match index, to the highest reported commit index.
 fn fill_in_lags(members: &mut [MemberHealth], member_list: &Members) {
     let indexes_of = |member: &MemberHealth| Some(member.status.as_ref()?.raft.as_ref()?.indexes);
     let commit_indexes = members.iter().filter_map(indexes_of).map(|indexes| indexes.commit);
@@ -394,7 +394,7 @@ fn fill_in_lags(members: &mut [MemberHealth], member_list: &Members) {
     }
 }
 
-/// Returns how many nodes the quorum and each partition can spare.
+/// Returns how many nodes may fail while the voters keep a quorum, and each partition its minimum ISR size.
 ///
 /// Any ready node could become the leader, so the voters and each ISR are counted from their worst connected node.
 fn spare_node_count(ready_members: &ReadyMembers, member_list: &Members, metadata: &Metadata) -> usize {

@@ -60,11 +60,13 @@ impl RedbStorage {
             let batch = self.decode_batch(key.value(), value.value())?;
             let (topic, partition_number, _first_offset) = key.value();
             if let Some(log) = logs.get_mut(partition_id(topic, partition_number)) {
-                log.place(Entry::of(&batch, ()));
+                let batch_header = Entry::of(&batch, ());
+                log.place(batch_header);
             }
         }
         for (partition, log) in logs.iter() {
-            if !log.is_whole() {
+            let has_missing_batches = !log.is_whole();
+            if has_missing_batches {
                 return Err(damage_error(
                     &self.place,
                     &describe_log(partition),
@@ -110,7 +112,7 @@ impl RedbStorage {
             What::Truncate(new_end) => {
                 self.remove_batches(batch_table, partition, offsets_from(*new_end))?;
                 self.shorten_last_batch(batch_table, partition, *new_end)?;
-                // The shortened batch may have only trimmed records left.
+                // All remaining records of the shortened batch may be before the start of the log.
                 self.remove_trimmed_batches(batch_table, partition, start)?;
                 end = end.min(*new_end).max(start);
                 high_watermark = high_watermark.min(end);
@@ -217,7 +219,9 @@ impl RedbStorage {
         self.remove_batches(batch_table, partition, 0..=first_kept_offset - 1)
     }
 
-    /// Reads batches from `read.from` on. Only the first one may exceed the limits `read.bytes` and `read.until`.
+    /// Reads batches from the offset `read.from` on.
+    ///
+    /// Only the first batch may exceed the size limit `read.bytes`, or the exclusive end offset `read.until`.
     pub(super) fn read_batches(&self, read: &Read) -> Result<Vec<Batch>, StorageError> {
         let transaction = self.database.begin_read().map_err(|error| self.storage_error(error))?;
         let batch_table = transaction.open_table(BATCHES).map_err(|error| self.storage_error(error))?;
@@ -272,8 +276,8 @@ impl RedbStorage {
                 if batch.end() < stored_end {
                     return Ok(UpkeepResult::Declined);
                 }
-                let count = saturating_u32(stored_end.value().saturating_sub(batch.first.value()));
-                self.put_batch(&mut batch_table, partition, &Batch { count, ..batch.clone() })?;
+                let record_count = saturating_u32(stored_end.value().saturating_sub(batch.first.value()));
+                self.put_batch(&mut batch_table, partition, &Batch { count: record_count, ..batch.clone() })?;
                 repaired_count += 1;
             }
         }

@@ -16,6 +16,7 @@
 //! - A record is *unconfirmed* if a payload in it is damaged, and no [seal](super::logs) (a checksum without the payloads)
 //!   confirms the rest of it.
 //! - A [*gap*](gap) is a small file that replaces a damaged segment, under the same number.
+//! - [`Replay::index`] says which segments hold the batches of each partition. Any other *index* is that of a Raft entry.
 //! - A segment is *released* when the log no longer needs it, and its file is recycled or removed.
 //!
 //! # Unsynced data
@@ -87,20 +88,19 @@ pub(super) struct RecoveredLog {
     pub(super) positions: BatchPositions,
     /// The state that the records of the log add up to.
     pub(super) replay: Replay,
-    /// Number of corrections that were applied to the segments in memory.
+    /// Number of corrections in the loaded segments, each of one byte. The files still have the wrong bytes.
     pub(super) corrected_bits: usize,
     /// The first damage to partition batches that the recovery has tolerated, if any.
     pub(super) damage: Option<StorageError>,
 }
 
-/// Recovers the log in `folder`, or creates one whose first segment has `first_header`.
+/// Recovers the log in `folder`, or creates one whose first segment has `first_header` and a length of `segment_bytes`.
 pub(super) fn recover(
     folder: &dyn DynFolder,
     first_header: SegmentHeader,
     segment_bytes: u64,
     scope: &ReadScope<'_>,
 ) -> Result<RecoveredLog, StorageError> {
-    // The path of the directory, for error messages.
     let directory_path = folder.place();
     let io_failure =
         |error: io::Error| StorageError::Failed { place: directory_path.clone(), reason: error.to_string() };
@@ -145,7 +145,7 @@ pub(super) fn recover(
         None => create_first_segment(folder, first_header, segment_bytes, &replay).map_err(io_failure)?,
     };
 
-    // The batch positions of the last segment are needed only if it has live batches.
+    // The batch positions of the last segment are needed only if a partition's log still has batches in it.
     let batch_positions = match last_segment {
         Some(last_segment) if replay.index.is_in_use(last_segment.info.number) => {
             scan_content(last_segment.content, last_segment.info.end)
@@ -318,7 +318,7 @@ impl LogReader<'_> {
         Ok(())
     }
 
-    /// Applies the changes of the Raft log in a full segment to `entries`.
+    /// Applies a full segment's changes of the Raft log to `entries`. A `Record::Batch` is a write batch, not a partition's batch.
     fn read_raft_entries(
         &self,
         segment: &SegmentInfo,
@@ -540,8 +540,8 @@ fn first_damage_error(place: &str, replay: &Replay) -> Option<StorageError> {
     if let Some(location) = replay.first_unconfirmed_record {
         return Some(damaged_record_error(place, location));
     }
-    let lost_records = replay.lost_records().next()?;
-    Some(lost_records_error(place.to_owned(), lost_records.partition, lost_records.offsets))
+    let first_loss = replay.lost_records().next()?;
+    Some(lost_records_error(place.to_owned(), first_loss.partition, first_loss.offsets))
 }
 
 /// Returns whether the log refers to data that none of its segments has.

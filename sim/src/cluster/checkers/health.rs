@@ -1,4 +1,4 @@
-//! (Ours) A report of `cluster_health` is true if it says that the cluster is healthy, or that a node can be stopped.
+//! (Ours) `cluster_health` reports that the cluster is healthy, or that a node can be stopped, only if that is true.
 //!
 //! A report is assembled from many requests, so it is compared with what was true throughout the call. A cluster that has
 //! recovered from its faults must also report that it is healthy.
@@ -18,6 +18,7 @@ use super::{Rule, Verdict, broken};
 /// Remembers when each node was last active, and the last health report.
 #[derive(Default)]
 pub struct Health {
+    /// Time of each node's last step, which shows that its process was running.
     last_step_at: SortedMap<u64, Duration>,
     /// Time at which each node was last the leader, or received a Raft message.
     last_contact_at: SortedMap<u64, Duration>,
@@ -101,15 +102,18 @@ pub(super) fn check_report(
 pub(super) fn describe_under_replication(metadata: &Metadata) -> Option<String> {
     let (id, partition) = metadata.all_partitions().find(|(id, partition)| {
         // A partition without a topic needs only the replicas that it has.
-        let replication_factor = metadata.topic(id.topic).map_or(0, |topic| usize::from(topic.spec.replicas));
+        let required_in_sync = match metadata.topic(id.topic) {
+            Some(topic) => usize::from(topic.spec.replicas).max(partition.replicas.len()),
+            None => partition.replicas.len(),
+        };
         partition.leader.is_none()
-            || partition.in_sync.len() < replication_factor.max(partition.replicas.len())
+            || partition.in_sync.len() < required_in_sync
             || super::placement::could_span_more_racks(metadata, &partition.replicas)
     })?;
     Some(format!("{id} lacks a copy: {partition:?}"))
 }
 
-/// Describes why the cluster cannot spare a node.
+/// Describes why the cluster cannot spare a node. Without `metadata`, only the quorum is checked.
 fn describe_stop_obstacle(
     node: NodeId,
     active_members: &BTreeSet<NodeId>,

@@ -30,8 +30,9 @@ const LINEAGE_IN_MESSAGES_LEVEL: u16 = 7;
 
 pub(super) struct Fleet {
     pub(super) rng: Stream,
-    /// What is installed on each host, whether or not it runs.
+    /// The configuration, binary and disk of each host, whether or not its process runs.
     pub(super) installations: SortedMap<HostNumber, Installation>,
+    /// The running nodes. [`Journal`] is their state machine.
     pub(super) processes: Processes<HostNumber, Journal>,
     /// The links of each running process, by the name that it has dialed. A stopped host has no entry.
     pub(super) links: SortedMap<HostNumber, SortedMap<PeerName, Link>>,
@@ -48,7 +49,7 @@ pub(super) struct Fleet {
     ///
     /// Below [`LINEAGE_IN_MESSAGES_LEVEL`], it does so regardless of this flag.
     sends_lineage_in_streams: bool,
-    /// The lineage that each process names in its streams.
+    /// The lineage that each process sends in its streams.
     stream_lineages: SortedMap<HostNumber, Lineage>,
     /// The last proposed command. Commands are consecutive one-byte numbers, so none is proposed twice.
     last_command: u8,
@@ -92,7 +93,7 @@ impl Fleet {
         if self.rng.chance(2, 5) { self.favored_host } else { self.rng.between(1, HOST_COUNT + 1) }
     }
 
-    /// Draws the ID of an installed node, or sometimes a low ID that no node need have.
+    /// Draws the ID of an installed node, or sometimes an arbitrary low ID, which may be unused.
     pub(super) fn random_node_id(&mut self) -> NodeId {
         let mut candidates: Vec<NodeId> =
             self.installations.values().map(|installation| installation.config.id).collect();
@@ -152,6 +153,7 @@ impl Fleet {
         let cluster_id_seed = is_independent.then(|| Seed::new(self.rng.draw()));
         match recovery_command {
             RecoveryCommand::Recover => {
+                // Both calls plan a forced recovery in which this node is the only survivor.
                 let forced_recovery = match cluster_id_seed {
                     Some(seed) => durable.survive_independently(id, wall_clock, seed),
                     None => durable.survive_at(id, wall_clock),
@@ -289,7 +291,7 @@ impl Fleet {
         if self.is_running(peer_host) && is_on_same_side { Link::Up(peer_host) } else { Link::Down }
     }
 
-    /// Returns where the first link with the recipient's address or node ID leads, even if that is in another cluster.
+    /// Returns the host behind the first established link that matches `to`, even if that host is in another cluster.
     fn route(&self, host: HostNumber, to: &Peer) -> Option<HostNumber> {
         for (name, link) in &self.links[&host] {
             let Link::Up(peer_host) = *link else { continue };
@@ -326,7 +328,8 @@ impl Fleet {
 
     /// Passes a message without a lineage to a node at once.
     pub(super) fn inject(&mut self, host: HostNumber, from: NodeId, message: Message) {
-        self.processes.handle(host, self.sender_lineage_input(host, None));
+        let sender_lineage = None;
+        self.processes.handle(host, self.sender_lineage_input(host, sender_lineage));
         self.handle_and_drain(host, NodeInput::message(from, message.into()));
     }
 
@@ -362,7 +365,7 @@ impl Driver for Fleet {
         &mut self.processes
     }
 
-    /// Polls a node, and checks each bootstrap state that it writes. A `NodeOutput` hides its writes, so they are observed here.
+    /// Polls a node, and checks each formation state that it writes. A `NodeOutput` hides its writes, so they are observed here.
     fn poll(&mut self, host: HostNumber) -> Option<NodeOutput> {
         let process = self.processes.running.get_mut(&host)?;
         process.machine.poll_observed(|output| {

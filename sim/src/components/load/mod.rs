@@ -24,6 +24,8 @@ use crate::kit::runtime::panics::catch_panic;
 
 const SECOND: Duration = Duration::from_secs(1);
 
+/// Size of the values that a flood writes.
+const FLOOD_VALUE_BYTES: usize = 50;
 /// Number of requests of a flood that must succeed.
 const FLOOD_SUCCESSES_MIN: u64 = 4096;
 
@@ -55,7 +57,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     if verbose {
         println!("{mark}");
     }
-    // Reset the thread's counter of effort, because an earlier run may have ended in the middle of a turn.
+    // Reset the thread's counter of effort (simulated CPU time), because an earlier run may have ended in the middle of a turn.
     _ = rivven_cluster::effort::take();
     let violation = catch_panic(|| scenario(&mut World::start(rng, limits))).err();
     let mut marks = MarkCounts::default();
@@ -117,7 +119,8 @@ fn flood_leader(world: &mut World) {
     let [leader, ..] = world.leader_and_followers();
     let soft_state_before = world.soft_state(leader);
     for key in 0..world.rng.between(5000, 30_000) {
-        world.send_request(leader, if key % 2 == 0 { put_request(key, 50) } else { get_request() });
+        let request = if key % 2 == 0 { put_request(key, FLOOD_VALUE_BYTES) } else { get_request() };
+        world.send_request(leader, request);
     }
     world.run_for(SECOND * 2);
     assert_eq!(world.soft_state(leader), soft_state_before, "its own callers have deposed the leader");
@@ -131,7 +134,7 @@ fn reconnect_during_reads(world: &mut World) {
     for key in 0..4 {
         world.write_and_await(leader, key, SMALL_VALUE_BYTES);
     }
-    let reconnect_at = world.processes.now + SECOND / 10;
+    let reconnect_at = world.processes.now + Duration::from_millis(100);
     let leader_applied_index = world.processes.applied_index(leader);
     while world.processes.applied_index(follower) < leader_applied_index {
         assert!(world.processes.now < reconnect_at + SECOND, "reads keep a follower from its log");
@@ -192,7 +195,8 @@ fn pause_leader(world: &mut World) {
         let soft_state_before = world.soft_state(leader);
         let pause = Duration::from_millis(world.rng.between(100, 900));
         world.processes.process_mut(leader).busy_until = world.processes.now + pause;
-        world.run_for(pause + world.latency_max * 2);
+        let round_trip_max = world.latency_max * 2;
+        world.run_for(pause + round_trip_max);
         let follows_leader =
             |follower: &NodeId| world.soft_state(*follower).is_some_and(|state| state.leader == Some(leader));
         if followers.iter().all(follows_leader) {
@@ -212,8 +216,9 @@ fn pause_leader(world: &mut World) {
 fn begin_snapshot_transfer(world: &mut World) -> [NodeId; 3] {
     let [leader, follower, other_follower] = world.leader_and_followers();
     world.isolated_nodes.insert(follower);
+    let value_bytes = 512 * 1024;
     for key in 0..world.rng.between(16, 30) {
-        world.write_and_await(leader, key, 512 * 1024);
+        world.write_and_await(leader, key, value_bytes);
     }
     world.run_for(SECOND * 2);
     world.send_request(leader, Request::snapshot());

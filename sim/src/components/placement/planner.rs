@@ -1,12 +1,13 @@
 //! Generates input for the planner, and checks its plans.
 //!
 //! A node's `standing` says whether it `Takes` new replicas, only `Keeps` its current ones, or `Leaves` and loses all.
+//! A placement's `factor` is its replication factor. A plan's `certificate` reports its moves and its unsatisfied constraints.
 
 use std::collections::BTreeSet;
 
 use rivven_cluster::id::{NodeId, PartitionId, TopicId};
 use rivven_cluster::partition::hash;
-use rivven_cluster::partition::planner::{Placement, Plan, PlanError, PlanNode, PlanNodeState, plan};
+use rivven_cluster::partition::planner::{self, Placement, Plan, PlanError, PlanNode, PlanNodeState};
 use rivven_cluster::rng::Stream;
 
 /// Varies the input in ways that fuzzing does not: sparse node IDs, scarce capacity, and very many racks.
@@ -54,7 +55,7 @@ pub(super) fn check_rejection(rng: &mut Stream, mut nodes: Vec<PlanNode>, mut pl
             PlanError::Factorless(placements[0].partition)
         }
     };
-    assert_eq!(plan(&nodes, &placements), Err(expected_error));
+    assert_eq!(planner::plan(&nodes, &placements), Err(expected_error));
 }
 
 /// Plans the placement of partitions on nodes.
@@ -63,13 +64,13 @@ pub(super) fn check_rejection(rng: &mut Stream, mut nodes: Vec<PlanNode>, mut pl
 /// the order of the arguments. If it satisfies all constraints, planning again after executing it must change nothing.
 /// Returns the number of partitions that change.
 pub(super) fn check_plan(nodes: &[PlanNode], mut placements: Vec<Placement>) -> usize {
-    let first_plan = plan(nodes, &placements).expect("the arguments do not contradict themselves");
+    let first_plan = planner::plan(nodes, &placements).expect("the arguments do not contradict themselves");
     check_feasible(&first_plan, nodes);
     let original_placements = placements.clone();
     let reversed_nodes: Vec<PlanNode> = nodes.iter().rev().cloned().collect();
     let reversed_placements: Vec<Placement> = placements.iter().rev().cloned().collect();
     assert_eq!(
-        plan(&reversed_nodes, &reversed_placements),
+        planner::plan(&reversed_nodes, &reversed_placements),
         Ok(first_plan.clone()),
         "the order of the arguments matters"
     );
@@ -91,7 +92,7 @@ pub(super) fn check_plan(nodes: &[PlanNode], mut placements: Vec<Placement>) -> 
             "{node:?} was given more than it takes"
         );
     }
-    let second_plan = plan(nodes, &placements).expect("it was possible before");
+    let second_plan = planner::plan(nodes, &placements).expect("it was possible before");
     // If some constraints are unsatisfied, a second plan can in rare cases place one more replica.
     if first_plan.certificate.unsatisfied.is_empty() {
         assert_eq!(second_plan.changes, [], "a plan for what is planned changes something");
@@ -112,6 +113,7 @@ fn count_replicas_on(node: NodeId, placements: &[Placement]) -> u32 {
     u32::try_from(hosted_placements.count()).expect("few")
 }
 
+/// Checks that each change uses distinct nodes that may host the replicas, and that the plan counts its moves correctly.
 fn check_feasible(plan: &Plan, nodes: &[PlanNode]) {
     let mut move_count = 0;
     for change in &plan.changes {
@@ -131,7 +133,7 @@ fn check_feasible(plan: &Plan, nodes: &[PlanNode]) {
             }
         }
     }
-    // The certificate is the plan's own report. `moves_bound` is a lower bound on the moves.
+    // `moves_bound` is a lower bound on the moves.
     let certificate = &plan.certificate;
     assert_eq!(certificate.moves, move_count, "{plan:?}");
     assert!(certificate.moves >= certificate.moves_bound, "{certificate:?}");
@@ -164,13 +166,14 @@ pub(super) fn random_placements(rng: &mut Stream) -> Vec<Placement> {
     for topic in 0..rng.between(1, 4) {
         let replication_factor = u16::try_from(rng.between(1, 6)).expect("small");
         for number in 0..u32::try_from(rng.between(1, 20)).expect("small") {
-            let replica_count = if rng.chance(1, 3) { 0 } else { rng.below(6) };
+            let is_new_partition = rng.chance(1, 3);
+            let replica_count = if is_new_partition { 0 } else { rng.below(6) };
             // `random_nodes` draws the IDs 1 to 9 at most, so higher ones stand for removed nodes.
             let replicas =
                 (0..replica_count).map(|_| NodeId::new(rng.between(1, 12)).expect("not zero")).collect();
             let partition = PartitionId { topic: TopicId::new(topic), number };
-            let key = hash::key(&format!("topic{topic}"), number);
-            placements.push(Placement { partition, key, factor: replication_factor, replicas });
+            let tie_breaker = hash::key(&format!("topic{topic}"), number);
+            placements.push(Placement { partition, key: tie_breaker, factor: replication_factor, replicas });
         }
     }
     placements

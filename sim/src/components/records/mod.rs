@@ -109,7 +109,7 @@ struct World {
 /// A write in progress.
 struct PendingWrite {
     changes: Vec<Change>,
-    /// The log offsets that the write covers. They are reported to the replicas as durable when it completes.
+    /// The log end offsets that the write covers. They are reported to the replicas as durable when it completes.
     checkpoints: Marks,
     /// The log that is durable once the write completes.
     log: Log,
@@ -128,8 +128,10 @@ impl World {
         let settings = Settings {
             // The cache of recent records holds at most a few batches, so that many reads go to the disk.
             tail_bytes: to_usize(rng.below(3) * 500),
+            // The size limit of a fetch response.
             answer_bytes: to_usize(rng.between(1, 400)),
             batch_bytes_max: to_usize(rng.between(50, 100)),
+            // The limit of pending requests.
             waiting_max: to_usize(rng.between(2, 12)),
             retries_within: RETRY_WINDOW,
             ..Settings::default()
@@ -164,7 +166,7 @@ impl World {
         self.register(PEER);
         self.register_running_process();
         self.create_topic();
-        // Replicas defer work until `settle` is called, and a busy node handles many inputs before it calls that.
+        // `Replicas::settle` runs deferred work, and a busy node handles many inputs between two calls of it.
         let mean_steps_between_settles = self.pick(&[1, 2, 30]);
         for _ in 0..STEP_COUNT {
             self.step();
@@ -244,7 +246,8 @@ impl World {
 
     /// Returns whether the node under test considers itself the leader.
     fn is_leader(&self) -> bool {
-        self.replica().leads().is_some()
+        let own_leader_epoch = self.replica().leads();
+        own_leader_epoch.is_some()
     }
 
     fn assert_all_requests_answered(&self) {

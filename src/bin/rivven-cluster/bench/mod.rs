@@ -3,6 +3,9 @@
 //! The client process runs many tasks, the *callers*; `--clients` sets their number. Without `--rate`, the benchmark is a
 //! closed loop: each caller sends its next operation when the previous one completes.
 //!
+//! Each measurement is one *row* of the report. With `--counts`, a row has the instructions, allocations and kernel events
+//! of an operation instead of its timing.
+//!
 //! The callers share 16 connections by default, with mutual TLS. They use 100,000 uniformly drawn keys, and values of 256 random
 //! bytes. A write is acknowledged when a quorum has synced it, and a read is linearizable and confirmed by a quorum. A record
 //! of 256 bytes is acknowledged when all three replicas of its partition have synced it. The callers of one connection share a
@@ -131,9 +134,10 @@ async fn measure(
             }));
         } else if options.restriction_cost {
             // The grants allow all requests of the workloads, so that only the cost of checking them is measured.
+            let workload_key_prefix = "key-";
             let any_topic_prefix = "";
             let grants = [
-                Grant::new(Access::Write, Resource::Key, "key-"),
+                Grant::new(Access::Write, Resource::Key, workload_key_prefix),
                 Grant::new(Access::Write, Resource::Topic, any_topic_prefix),
             ];
             let row_before = bench.measure_row(spec, phases).await?;
@@ -158,8 +162,9 @@ fn with_baseline(
     row_after: Row,
     to_baseline: impl FnOnce(f64) -> Baseline,
 ) -> [Row; 3] {
-    let baseline_ops_s = (row_before.ops_s + row_after.ops_s) / 2.0;
-    row.against = Some(to_baseline(row.ops_s / baseline_ops_s));
+    let baseline_ops_per_second = (row_before.ops_s + row_after.ops_s) / 2.0;
+    let throughput_share = row.ops_s / baseline_ops_per_second;
+    row.against = Some(to_baseline(throughput_share));
     [row_before, row, row_after]
 }
 

@@ -25,7 +25,7 @@ enum RetryReason {
     Denied(DenialKind),
 }
 
-/// Prints changes until the reader closes the pipe. Retries while the cluster is unavailable.
+/// Prints changes until the reader of standard output closes it. Retries while the cluster is unavailable.
 ///
 /// If the watch falls behind compaction, this prints the current keys as puts, and a delete for each printed key that
 /// is gone. The reader's view then converges again.
@@ -79,7 +79,8 @@ pub(super) async fn watch(
         needs_resync = false;
         let mut output = Vec::new();
         for change in &changes {
-            if change.after.is_some() {
+            let is_put = change.after.is_some();
+            if is_put {
                 printed_keys.insert(change.key.clone());
             } else {
                 printed_keys.remove(&change.key);
@@ -114,7 +115,7 @@ async fn resync(
 ) -> Result<(Vec<Change<Entry>>, Watch), ClientError> {
     let mut pager = Pager::current(client, range.clone());
     let mut changes = Vec::new();
-    // There is always a first page, which sets the index.
+    // The log index at which the last page was read. There is always a page, so the default is overwritten.
     let mut read_index = LogIndex::default();
     let mut deleted_keys = printed_keys.clone();
     while let Some(page) = pager.next().await? {

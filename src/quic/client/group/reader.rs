@@ -36,7 +36,7 @@ pub(super) struct PartitionReader {
 }
 
 impl PartitionReader {
-    /// Reads from the group's position on, and waits for `resume` after each batch.
+    /// Reads from the group's position on. After each batch, it pauses until the member notifies `resume`.
     ///
     /// This never returns. `T` only lets it share a `JoinSet` with tasks that do.
     pub(super) async fn run<T>(self, committed_position: Option<RecordPosition>, resume: Arc<Notify>) -> T {
@@ -75,7 +75,7 @@ impl PartitionReader {
             let has_records = !records.is_empty();
             let position = match consumer.position() {
                 Some(position) if consumer.is_checked() => position,
-                // The position is not validated yet, so there is nothing to report.
+                // The position has not been checked against the leader's log yet, so there is nothing to report.
                 Some(_) | None => {
                     fetch_wait = VALIDATION_FETCH_WAIT;
                     continue;
@@ -94,7 +94,7 @@ impl PartitionReader {
                 self.shared.handle_input(&mut state, GroupInput::Read(batch));
             }
             if has_records {
-                // `on_read` has already given the lag its offset.
+                // The lag is already tracked since `on_read`, so it needs no read offset.
                 self.track_lag_during(None, resume.notified()).await;
             }
         }
@@ -108,7 +108,7 @@ impl PartitionReader {
         let track_lag = async {
             loop {
                 sleep(LAG_REFRESH_INTERVAL).await;
-                // The box keeps this large future out of the reader's own, of which a member can have thousands.
+                // Boxing this large future keeps the reader's future small. A member can have thousands of readers.
                 let fetch_offsets = Box::pin(async { self.new_consumer(None).offsets().await });
                 let Ok(Ok(log_offsets)) = timeout(LAG_REFRESH_INTERVAL, fetch_offsets).await else {
                     continue;
@@ -181,10 +181,12 @@ impl PartitionReader {
         let mut consumer = self.new_consumer(Some(delivered_position));
         while !consumer.is_checked() {
             match consumer.probe().await {
+                // `TooLate` is a timeout.
                 Ok(ProbeOutcome::Answered) | Err(ConsumeFailure::TooLate(_)) => {
                     sleep(PROBE_RETRY_DELAY).await
                 }
                 Ok(ProbeOutcome::NeedsFollowUp) => {}
+                // The log has diverged from the delivered records.
                 Err(failure @ ConsumeFailure::Differs { .. }) => {
                     self.skip_or_report(&mut consumer, failure);
                     break;
@@ -215,7 +217,8 @@ impl PartitionReader {
             shared.report_failure(GroupFailure::Partition { number: partition_number, failure });
             return false;
         };
-        if discontinuity == Discontinuity::Replaced {
+        let is_topic_recreated = discontinuity == Discontinuity::Replaced;
+        if is_topic_recreated {
             consumer.seek(self.start_of_unread_log());
         }
         tracing::warn!("partition {partition_number} of topic {}: {discontinuity}", shared.positions.topic);

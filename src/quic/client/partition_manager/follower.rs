@@ -41,7 +41,7 @@ pub(super) enum RingSize {
     ChosenByClient,
 }
 
-/// Keeps the copy up to date. Clones share all state.
+/// Keeps the client's [`MetadataCopy`] up to date. It is not a Raft follower. Clones share all state.
 #[derive(Clone)]
 pub(super) struct MetadataFollower {
     pub(super) client: Client,
@@ -77,8 +77,9 @@ impl MetadataFollower {
         }
     }
 
-    /// Asks for the size of the hash ring, unless it is known. Below feature level `CONFIGURABLE_RING_SIZE`, the size is not final, and this
-    /// does nothing.
+    /// Asks the cluster for the size of the hash ring, unless it is known.
+    ///
+    /// Below feature level [`CONFIGURABLE_RING_SIZE`], the size is not final, and this does nothing.
     pub(super) async fn fetch_ring_size(&self) -> Result<(), ClientError> {
         let feature_level = unpoisoned(self.local_copy.read()).metadata.feature_level();
         if self.ring_size.get().is_none() && feature_level >= CONFIGURABLE_RING_SIZE {

@@ -1,4 +1,6 @@
 //! Restarts a database after failed syncs, with the page cache that they have left.
+//!
+//! [`Medium::settle`] completes the pending writes without syncing them, and [`Medium::cut`] simulates a crash.
 
 use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::{Seed, Stream};
@@ -17,7 +19,7 @@ const DATABASE_COUNT: u64 = 40;
 const PROCESS_COUNT: u64 = 6;
 /// Maximum number of commits of a process.
 const COMMITS_MAX: u64 = 3;
-/// The ways in which a process crashes. A kill is the most likely one, because it leaves the page cache intact.
+/// The ways in which a process crashes: a kill, or a power loss. Kills are drawn most often, because they keep the page cache.
 const CRASH_KINDS: [CrashMode; 5] =
     [CrashMode::Killed, CrashMode::Killed, CrashMode::Killed, CrashMode::Lost, CrashMode::Reordered];
 const EVICTION_ADVICE: &str =
@@ -84,7 +86,7 @@ impl<R: DatabaseRig> DatabaseRun<'_, R> {
         let recovered_commit = self.check_recovery(&database);
         let commit_count = rng.below(COMMITS_MAX + 1);
         for transaction in (recovered_commit + 1)..=(recovered_commit + commit_count) {
-            // An earlier fault may still be armed, and must not hit the commands.
+            // An earlier sync failure may still be armed, and must not occur before the commit.
             self.set_fails_next_sync(false);
             apply_transaction::<R>(&mut database, self.seed, transaction);
             let fails_sync = rng.chance(1, 3);

@@ -65,7 +65,8 @@ pub(super) async fn participate(actor: &Actor, client: &Client, instance_id: u64
     let first = participant(0);
     let second = participant(1);
     tokio::join!(biased; first.run(recipes), second.run(recipes));
-    if actor.one_in(2) {
+    let revokes_lease = actor.one_in(2);
+    if revokes_lease {
         actor.call_ignoring_result(lease.end()).await;
     }
 }
@@ -119,7 +120,7 @@ impl Participant<'_> {
     /// Joins a queue, and waits until it may proceed. Some calls give up: by their own timeout, or by being dropped.
     async fn acquire_place(&self, queue: Queue, grant_rule: GrantRule) -> Result<LockGuard, ClientError> {
         let actor = self.actor;
-        let wait_timeout = self.actor.random_millis(1, 200);
+        let wait_timeout = actor.random_millis(1, 200);
         let lease =
             if actor.one_in(8) { Lease::with_timeout(self.lease, wait_timeout) } else { self.lease.clone() };
         let acquisition = actor.call(async {
@@ -154,7 +155,7 @@ impl Participant<'_> {
         }
     }
 
-    /// Holds its place for a while, sometimes longer than a session lasts without a renewal, and then gives it up.
+    /// Holds a place for a random time, sometimes longer than a session lasts without a renewal, and then releases it.
     async fn hold(&self, guard: LockGuard, queue: Queue, grant_rule: GrantRule) {
         let actor = self.actor;
         let mut tenure = self.begin_tenure(&guard, queue.prefix(RECIPE_NAME), grant_rule);
@@ -182,13 +183,13 @@ impl Participant<'_> {
         }
     }
 
-    /// Does something at random while it holds a place, or nothing.
+    /// Performs at most one random operation on the queue, while this participant holds a place in it.
     async fn use_place(&self, guard: &LockGuard, queue: Queue, grant_rule: GrantRule) {
         let actor = self.actor;
         match actor.below(6) {
             0 | 1 => actor.call_ignoring_result(guard.set_value(self.name.clone())).await,
             2 => self.overwrite_own_key(guard, queue).await,
-            // A tool that copies keys leaves one without a session in the queue.
+            // Adds a key without a session to the queue, as a tool that copies keys would.
             4 if actor.one_in(8) => {
                 let orphan_key = format!("{}copy", queue.prefix(RECIPE_NAME));
                 actor.call_ignoring_result(self.client.put(orphan_key, "")).await;
@@ -198,7 +199,7 @@ impl Participant<'_> {
         }
     }
 
-    /// Overwrites the key of its place with a plain write, which must not cost it the place.
+    /// Overwrites the key of the participant's place with a plain write. The participant must keep the place.
     async fn overwrite_own_key(&self, guard: &LockGuard, queue: Queue) {
         // Below the feature level `INDEXES`, a plain write detaches the key from its session.
         let key_stays_attached = match self.actor.call(self.client.metadata()).await {
@@ -219,6 +220,7 @@ impl Participant<'_> {
         };
         let waiters = entries.iter().filter(|(_, entry)| entry.created > own_entry.created);
         let Some((waiter_key, _)) = self.actor.pick(waiters) else { return };
+        // The condition holds only while this participant still has its place.
         let eviction = Transaction::new()
             .when(own_key.clone(), Test::CreatedAt(own_entry.created))
             .then(Operation::delete(waiter_key.clone()));
@@ -236,7 +238,7 @@ impl Participant<'_> {
         self.actor.call(self.client.range(Range::prefix(queue.prefix(RECIPE_NAME)))).await
     }
 
-    /// Deletes the key of its place, as a careless operator might, and waits until the guard notices.
+    /// Deletes the key of the participant's place, as a careless operator might, and waits until the guard notices.
     async fn break_own_lock(&self, guard: &LockGuard, queue: Queue) {
         let Some(key) = self.key_of_place(guard, queue).await else { return };
         let Ok(did_key_exist) = self.actor.call(self.client.delete(key)).await else { return };
