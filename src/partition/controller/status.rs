@@ -53,12 +53,12 @@ impl<'a> StepInput<'a> {
 }
 
 pub(super) fn change_status(change: &Change, metadata: &Metadata, disks: &Disks) -> ChangeStatus {
-    let Some(input) = StepInput::of(change.partition, metadata) else { return ChangeStatus::Finished };
-    let partition = input.partition;
+    let Some(step_input) = StepInput::of(change.partition, metadata) else { return ChangeStatus::Finished };
+    let partition = step_input.partition;
     if let Some(target) = redirected_target(change, partition, metadata, disks) {
         return next_step_status(change.partition, partition, target, metadata, disks);
     }
-    match steps::change_progress(change, &input.current_state()) {
+    match steps::change_progress(change, &step_input.current_state()) {
         ChangeProgress::Done | ChangeProgress::Stale => ChangeStatus::Finished,
         ChangeProgress::UnderWay => match reassignment_obstacle(partition, metadata, disks) {
             Some(obstacle) => ChangeStatus::Blocked(obstacle),
@@ -155,12 +155,12 @@ fn redirected_target(
     let mut target = partition.in_sync.clone();
     let missing_count = change.to.len().saturating_sub(target.len());
     target.extend(out_of_sync_targets().take(missing_count));
-    let start = Command::StartReassignment {
+    let start_command = Command::StartReassignment {
         partition: change.partition,
         epoch: partition.epoch,
         target: target.clone(),
     };
-    let is_valid = metadata.judge(&start).is_ok();
+    let is_valid = metadata.judge(&start_command).is_ok();
     is_valid.then_some(target)
 }
 
@@ -174,13 +174,13 @@ pub fn schedule(
     limits: steps::Limits,
     is_refused: impl Fn(PartitionId) -> bool,
 ) -> steps::Schedule {
-    let mut inputs = SortedMap::new();
+    let mut step_inputs = SortedMap::new();
     for change in &plan.changes {
         if !is_refused(change.partition)
-            && let Some(input) = StepInput::of(change.partition, metadata)
+            && let Some(step_input) = StepInput::of(change.partition, metadata)
         {
-            inputs.insert(change.partition, input);
+            step_inputs.insert(change.partition, step_input);
         }
     }
-    steps::next(&plan.changes, |id| inputs.get(&id).map(StepInput::current_state), limits)
+    steps::next(&plan.changes, |id| step_inputs.get(&id).map(StepInput::current_state), limits)
 }

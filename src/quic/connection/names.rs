@@ -138,13 +138,13 @@ impl NameCache {
         let mut result_guard = result_signal.set_on_drop(Some(Err(cancellation_error)));
         entry.pending_lookup = Some(result_signal.clone());
         let name_cache = Arc::clone(self);
-        let query = self.resolver.resolve(name);
+        let resolver_future = self.resolver.resolve(name);
         let name = name.clone();
         let cached_addresses = entry.addresses.clone();
         drop(entries);
         spawn(async move {
-            let lookup_result = match timeout(LOOKUP_TIMEOUT, query).await {
-                Ok(query_result) => query_result.map_err(Arc::new),
+            let lookup_result = match timeout(LOOKUP_TIMEOUT, resolver_future).await {
+                Ok(resolver_result) => resolver_result.map_err(Arc::new),
                 Err(_elapsed) => Err(Arc::new(io::ErrorKind::TimedOut.into())),
             };
             name_cache.record_result(name, &lookup_result);

@@ -42,24 +42,24 @@ pub(in crate::quic) fn join_service(
         metrics::counter!("rivven_joins_total", "result" => label).increment(0);
     }
     let (queue_sender, mut queue_receiver) = mpsc::channel(JOINERS_MAX);
-    let task = async move {
-        let mut exchanges = JoinSet::new();
+    let accept_loop = async move {
+        let mut joiner_tasks = JoinSet::new();
         let audit_log = Arc::default();
         while let Some(PendingJoiner { connection, token_accepted }) = queue_receiver.recv().await {
-            let exchange = serve_joiner(
+            let joiner_task = serve_joiner(
                 connection,
                 token_accepted,
                 client.clone(),
                 Arc::clone(&audit_log),
                 settings.clone(),
             );
-            exchanges.spawn(timeout(EXCHANGE_TIMEOUT, exchange));
-            if exchanges.len() >= JOINERS_MAX {
-                exchanges.join_next().await;
+            joiner_tasks.spawn(timeout(EXCHANGE_TIMEOUT, joiner_task));
+            if joiner_tasks.len() >= JOINERS_MAX {
+                joiner_tasks.join_next().await;
             }
         }
     };
-    (queue_sender, task)
+    (queue_sender, accept_loop)
 }
 
 /// Answers the inspection or the join request of one connection. Returns `None` if the connection fails, or the request is

@@ -199,11 +199,11 @@ impl Credentials {
             };
         // Extend the trusted CAs by those that they have issued, until none is left to add.
         let mut trusted = self.authorities.clone();
-        let mut unchecked = self.chain[1..].to_vec();
+        let mut untrusted = self.chain[1..].to_vec();
         while let Some(position) =
-            unchecked.iter().position(|intermediate| is_trusted_or_issued_by_trusted(intermediate, &trusted))
+            untrusted.iter().position(|intermediate| is_trusted_or_issued_by_trusted(intermediate, &trusted))
         {
-            trusted.push(unchecked.remove(position));
+            trusted.push(untrusted.remove(position));
         }
         let intermediates = self.chain.split_off(1);
         self.chain.extend(intermediates.into_iter().filter(|intermediate| trusted.contains(intermediate)));
@@ -226,8 +226,8 @@ impl Credentials {
     /// Replaces the trusted CAs with those in a file, and verifies the certificate, like [`trusted_by`](Self::trusted_by).
     #[cfg(feature = "config-base")]
     pub(crate) fn trusted_by_file(self, authority_path: &Path) -> Result<Credentials, CredentialsError> {
-        let others = Credentials { authorities: read_certificates(authority_path)?, ..self.clone() };
-        self.trusted_by(&others)
+        let trust_source = Credentials { authorities: read_certificates(authority_path)?, ..self.clone() };
+        self.trusted_by(&trust_source)
     }
 }
 
@@ -320,8 +320,8 @@ struct HolderChain {
 /// Reads the certificates in a file, and puts the leaf first: the certificate of a node, a client or an operator.
 ///
 /// The keys in `key_path` are read only to choose among several leaves of the same holder.
-fn read_chain(path: &Path, key_path: &Path) -> Result<HolderChain, CredentialsError> {
-    let mut chain = read_certificates(path)?;
+fn read_chain(certificate_path: &Path, key_path: &Path) -> Result<HolderChain, CredentialsError> {
+    let mut chain = read_certificates(certificate_path)?;
     // If no certificate has an identity, the first one stands in for the leaf, and `holder_of` below reports the error.
     let leaf_index = chain.iter().position(|certificate| Identity::of(certificate).is_ok()).unwrap_or(0);
     let first_leaf = chain.remove(leaf_index);
@@ -337,8 +337,8 @@ fn read_chain(path: &Path, key_path: &Path) -> Result<HolderChain, CredentialsEr
             chain[0] = latest_leaf;
         }
     }
-    let holder =
-        holder_of(&chain[0]).map_err(|error| CredentialsError::Identity { path: path.to_owned(), error })?;
+    let holder = holder_of(&chain[0])
+        .map_err(|error| CredentialsError::Identity { path: certificate_path.to_owned(), error })?;
     Ok(HolderChain { chain, holder })
 }
 

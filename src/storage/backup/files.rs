@@ -93,13 +93,13 @@ pub fn back_up_with_database(
 
 fn write_backup_file(
     storage: &mut (impl Storage + ?Sized),
-    machine: Option<&mut dyn StateMachine>,
+    state_machine: Option<&mut dyn StateMachine>,
     owner: &Owner,
     folder: &impl Folder,
     name: &str,
 ) -> Result<Contents, BackupError> {
     let mut file = BackupFile::create_in(folder.share(), name)?;
-    let report = back_up_with(storage, machine, owner, OnGap::Fail, &mut file)?;
+    let report = back_up_with(storage, state_machine, owner, OnGap::Fail, &mut file)?;
     file.finish()?;
     Ok(report.contents)
 }

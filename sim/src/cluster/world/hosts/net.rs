@@ -106,31 +106,31 @@ struct SimResolver {
 
 impl Resolver for SimResolver {
     fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
-        let names = *lock(&self.network.names);
-        let peer = match Address::parse(name) {
-            Some(peer) if names.resolves(peer) => peer,
+        let dns = *lock(&self.network.names);
+        let peer_address = match Address::parse(name) {
+            Some(peer_address) if dns.resolves(peer_address) => peer_address,
             Some(_) | None => {
                 return Box::pin(async { Err(io::Error::new(io::ErrorKind::NotFound, "no such host")) });
             }
         };
         // `TwoNames` is the fault that makes nodes list their peers by alias.
-        if peer.is_alias() {
+        if peer_address.is_alias() {
             lock(&self.network.node_faults).count_operation_effect(FaultKind::TwoNames);
         }
-        let current_ip = (self.network.ip_of_host)(peer.node);
+        let current_ip = (self.network.ip_of_host)(peer_address.node);
         let mut addresses = vec![SocketAddr::new(current_ip, name.port())];
-        if names.are_stale {
+        if dns.are_stale {
             // Stale DNS lists the old address first, and for some time only that one.
             let lacks_current_address = lock(&self.network.old_address_until_millis)
-                .get(&peer.node)
+                .get(&peer_address.node)
                 .is_some_and(|until_millis| sim_millis() < *until_millis);
             if lacks_current_address {
                 addresses.clear();
             }
-            addresses.insert(0, SocketAddr::new(old_ip(peer.node), name.port()));
+            addresses.insert(0, SocketAddr::new(old_ip(peer_address.node), name.port()));
         }
         Box::pin(async move {
-            if names.are_slow {
+            if dns.are_slow {
                 sleep(Duration::from_millis(SLOW_LOOKUP_MS)).await;
             }
             Ok(addresses)

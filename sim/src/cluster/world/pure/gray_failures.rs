@@ -44,18 +44,18 @@ impl<A: Application> World<A> {
         self.active_gray_failure(failure).is_some_and(|active| active.host == host)
     }
 
-    /// Returns when a write of a host completes that would complete at `healthy_at` without a gray failure.
-    pub(super) fn write_completion_time(&self, host: u64, healthy_at: u64) -> u64 {
+    /// Returns when a write of a host completes that would complete at `healthy_at_ns` without a gray failure.
+    pub(super) fn write_completion_time(&self, host: u64, healthy_at_ns: u64) -> u64 {
         if self.active_gray_failure(Ailment::SlowDisks).is_some() {
-            return healthy_at + self.election_timeout_max();
+            return healthy_at_ns + self.election_timeout_max();
         }
         if let Some(hung_disk) = self.active_gray_failure(Ailment::HungDisk)
             && hung_disk.host == host
         {
             // The write hangs until a millisecond after the fault.
-            return healthy_at.max((hung_disk.window.ends + 1) * MILLISECOND);
+            return healthy_at_ns.max((hung_disk.window.ends + 1) * MILLISECOND);
         }
-        healthy_at
+        healthy_at_ns
     }
 
     /// Returns the longest election timeout in nanoseconds.
@@ -137,13 +137,13 @@ impl<A: Application> World<A> {
     }
 
     fn break_connections_to(&mut self, host: u64) {
-        for other in (1..=self.scenario.shape.nodes).filter(|other| *other != host) {
-            let Some(process) = &mut self.host(other).process else { continue };
+        for other_host in (1..=self.scenario.shape.nodes).filter(|other_host| *other_host != host) {
+            let Some(process) = &mut self.host(other_host).process else { continue };
             let lost_connections = process.connections.extract_if(.., |address, _| address.node == host);
             let lost_addresses: Vec<Address> = lost_connections.map(|(address, _)| address).collect();
             for address in lost_addresses {
-                self.deliver(other, link_down(address));
-                self.schedule_dial(other, address);
+                self.deliver(other_host, link_down(address));
+                self.schedule_dial(other_host, address);
             }
         }
     }
@@ -167,7 +167,7 @@ impl<A: Application> World<A> {
 
     /// Checks that the nodes report this failure of `host` or have recovered from it, and that they raise no false alarm.
     fn check_diagnosis(&self, host: u64, failure: Ailment) -> Verdict {
-        let id = node_id(self.roster.id(host));
+        let affected_id = node_id(self.roster.id(host));
         let problems: Vec<_> = self
             .running_nodes()
             .flat_map(|(reporter, node)| {
@@ -176,8 +176,9 @@ impl<A: Application> World<A> {
             .collect();
         let is_reported_by_host =
             |kind| problems.iter().any(|(reporter, problem)| *reporter == host && problem.kind() == kind);
-        let is_reported_about_host =
-            |kind| problems.iter().any(|(_, problem)| problem.kind() == kind && problem.peer() == Some(id));
+        let is_reported_about_host = |kind| {
+            problems.iter().any(|(_, problem)| problem.kind() == kind && problem.peer() == Some(affected_id))
+        };
         let affected_node = self.hosts[index_of(host)].node();
         let leader =
             self.established_leader().and_then(|leader_host| self.hosts[index_of(leader_host)].node());
@@ -201,7 +202,7 @@ impl<A: Application> World<A> {
                 is_reported_about_host("follower_behind") || !self.must_report_lag(affected_node, leader)
             }
             Ailment::StaleName => (1..=self.scenario.shape.nodes)
-                .all(|other| other == host || self.is_connected_or_down(other, host)),
+                .all(|other_host| other_host == host || self.is_connected_or_down(other_host, host)),
         };
         let is_false_alarm = |kind| match kind {
             "unanswered" => !matches!(failure, Ailment::Nat | Ailment::HungDisk),
@@ -234,8 +235,8 @@ impl<A: Application> World<A> {
 
     /// Checks that `from` is connected to the node on `host`, or does not run.
     fn is_connected_or_down(&self, from: u64, host: u64) -> bool {
-        let id = self.configured_id(host);
+        let expected_id = self.configured_id(host);
         let Some(process) = &self.hosts[index_of(from)].process else { return true };
-        process.connections.values().any(|peer_id| *peer_id == id)
+        process.connections.values().any(|peer_id| *peer_id == expected_id)
     }
 }

@@ -74,8 +74,8 @@ impl WorkloadEnvironment for ClientHost {
         let quic_environment = self.bind_socket(seed);
         let enrolled_credentials = Arc::clone(&self.enrolled_credentials);
         Box::pin(async move {
-            let (keys, private_key) = key_pair(seed)?;
-            let welcome = config.enroll(&quic_environment?, &keys.serialize_pem()).await?;
+            let (signing_key, private_key) = key_pair(seed)?;
+            let welcome = config.enroll(&quic_environment?, &signing_key.serialize_pem()).await?;
             let credentials = welcome.credentials(cluster_name(), private_key.into());
             lock(&enrolled_credentials).insert(welcome.node, credentials);
             Ok(welcome)
@@ -112,12 +112,12 @@ pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<()
     let workload_environment = new_client_host(&shared, addresses);
     let mut tasks = JoinSet::new();
     tasks.spawn(Programs::of(&scenario, &app, &workload, &workload_environment).run());
-    for number in 1..=shape.clients {
-        let worker_seed = seed.child("client", number);
+    for client_number in 1..=shape.clients {
+        let worker_seed = seed.child("client", client_number);
         let short_timeout = Duration::from_millis(shape.patience);
         let long_timeout = Duration::from_millis(shape.timeout_after_faults_ms());
         let worker = Worker {
-            number,
+            number: client_number,
             app: app.clone(),
             short_timeout_client: workload_environment.client(Caller::Client, short_timeout, worker_seed),
             long_timeout_client: workload_environment.client(

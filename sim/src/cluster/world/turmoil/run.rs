@@ -49,7 +49,7 @@ const MISDIRECTION_BLOCKS_MAX: u64 = 64;
 
 /// Runs a scenario with a tick of one millisecond, and writes the result to `report`.
 pub fn run(scenario: &Scenario, options: Options, report: &mut Report) {
-    let _knobs = scenario.shape.knobs().enter();
+    let _knobs_guard = scenario.shape.knobs().enter();
     let mut run = Run::new(scenario, options);
     run.run_to_end();
     run.write_report(report);
@@ -258,7 +258,8 @@ impl Run {
         self.replace_initial_member_disk_if_due(sim);
         self.unblock_bootstrap(sim);
         self.change_versions(sim);
-        for (node, _) in self.pending_restarts.extract_if(.., |_, at| *at <= self.now_millis) {
+        for (node, _) in self.pending_restarts.extract_if(.., |_, restart_at| *restart_at <= self.now_millis)
+        {
             sim.bounce(host_name(node));
         }
     }
@@ -450,9 +451,9 @@ impl Run {
 fn fault_steps(faults: &[Window]) -> Vec<FaultStep> {
     let mut fault_steps = Vec::new();
     for (fault_index, window) in faults.iter().enumerate() {
-        if let Fault::OldDisk { age, .. } = &window.fault {
+        if let Fault::OldDisk { age: age_millis, .. } = &window.fault {
             fault_steps.push(FaultStep {
-                at: window.begins.saturating_sub(*age),
+                at: window.begins.saturating_sub(*age_millis),
                 fault_index,
                 kind: StepKind::CopyDisk,
             });
