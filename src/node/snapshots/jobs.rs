@@ -140,11 +140,11 @@ impl Jobs {
         self.latest_checksum = core::mem::take(&mut self.pending_checksum).get().copied();
     }
 
-    /// Returns the checksum of the latest snapshot. If it is not cached, computes it from `latest_state`, that snapshot's bytes.
-    pub(in crate::node) fn latest_checksum(&mut self, latest_state: &[u8]) -> u64 {
+    /// Returns the checksum of the latest snapshot. If it is not cached, computes it from `latest_snapshot`, that snapshot's bytes.
+    pub(in crate::node) fn latest_checksum(&mut self, latest_snapshot: &[u8]) -> u64 {
         *self.latest_checksum.get_or_insert_with(|| {
-            effort::spend(to_u64(latest_state.len() / HASHED_BYTES_PER_UNIT));
-            xxh3_64(latest_state)
+            effort::spend(to_u64(latest_snapshot.len() / HASHED_BYTES_PER_UNIT));
+            xxh3_64(latest_snapshot)
         })
     }
 }

@@ -357,10 +357,17 @@ impl Hosted {
         }
     }
 
-    /// Returns a batch without records that has the leader epoch of the record at `first`.
-    fn epoch_only_batch(&self, first: Offset) -> Option<Batch> {
-        // The record at `first` is the last one of a log that ends right after it.
-        let epoch = self.replica.epochs().of_last_record(first.next())?;
-        Some(Batch { first, epoch, count: 1, stamp: None, time: WallSeconds::UNKNOWN, records: Bytes::new() })
+    /// Returns a batch without records that has the leader epoch of the record at `offset`.
+    fn epoch_only_batch(&self, offset: Offset) -> Option<Batch> {
+        // The record at `offset` is the last one of a log that ends right after it.
+        let epoch = self.replica.epochs().of_last_record(offset.next())?;
+        Some(Batch {
+            first: offset,
+            epoch,
+            count: 1,
+            stamp: None,
+            time: WallSeconds::UNKNOWN,
+            records: Bytes::new(),
+        })
     }
 }

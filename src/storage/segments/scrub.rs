@@ -35,11 +35,11 @@ impl SegmentLog {
     /// Takes one step of the scrub. Fails only if a write fails.
     pub(super) fn scrub_next(&mut self) -> io::Result<Scrubbed> {
         let mut report = Scrubbed::default();
-        let next_number = match self.scrub.suspect_queue.pop_first() {
+        let next_segment_number = match self.scrub.suspect_queue.pop_first() {
             Some(suspect_number) => Some(suspect_number),
             None => self.advance_pass(&mut report),
         };
-        if let Some(segment_number) = next_number {
+        if let Some(segment_number) = next_segment_number {
             self.scrub_segment(segment_number, &mut report)?;
         }
         // A gap cannot replace the current segment. If that has holes, an empty write makes the log rotate to the next one.
@@ -73,7 +73,7 @@ impl SegmentLog {
             return Ok(());
         }
         match scan_segment(&*self.folder, self.owner_hash, &segment) {
-            Ok(positions) => report.damaged = self.handle_scan(&segment, &positions)?,
+            Ok(scan) => report.damaged = self.handle_scan(&segment, &scan)?,
             Err(error) => tracing::warn!(%error, "the scrub cannot read {}", segment_name(segment.number)),
         }
         Ok(())
@@ -95,12 +95,12 @@ impl SegmentLog {
         if self.scrub.is_pass_finished() {
             self.begin_pass();
         }
-        let next_number = self.scrub.pending_segments.pop_front();
+        let next_segment_number = self.scrub.pending_segments.pop_front();
         if let Some(check) = self.scrub.snapshot_check.take() {
             self.scrub.snapshot_check = self.snapshot_files.continue_check(check, report);
         }
         report.ends_pass = self.scrub.is_pass_finished();
-        next_number
+        next_segment_number
     }
 
     /// Queues all segments and the snapshot for verification.
@@ -120,37 +120,37 @@ impl SegmentLog {
     fn handle_scan(
         &mut self,
         segment: &SegmentInfo,
-        positions: &BatchPositions,
+        scan: &BatchPositions,
     ) -> io::Result<Vec<(PartitionId, Range<Offset>)>> {
         let name = segment_name(segment.number);
         // A segment with holes will be replaced anyway.
-        if !positions.corrections.is_empty() && !positions.has_holes {
+        if !scan.corrections.is_empty() && !scan.has_holes {
             let mut file = self.folder.open(&name)?;
-            for correction in &positions.corrections {
+            for correction in &scan.corrections {
                 file.write(correction.offset, &[correction.byte])?;
             }
             file.sync()?;
         }
-        if !positions.has_damage && !positions.has_placeholders {
+        if !scan.has_damage && !scan.has_placeholders {
             return Ok(Vec::new());
         }
         let extents = self.index.all_extents().filter(|(_, extent)| extent.segment == segment.number);
         let lost_ranges = extents.flat_map(|(partition, extent)| {
-            positions.lost_ranges(partition, extent).into_iter().map(move |offsets| (partition, offsets))
+            scan.lost_ranges(partition, extent).into_iter().map(move |offsets| (partition, offsets))
         });
         let lost_ranges: Vec<_> = lost_ranges.take(DAMAGED_RANGES_MAX).collect();
-        if positions.has_holes && !self.scrub.has_holes(segment.number) {
+        if scan.has_holes && !self.scrub.has_holes(segment.number) {
             tracing::error!(
                 "{name} in {} is damaged, and will be replaced; check the disk",
                 self.folder.place()
             );
         }
-        if positions.has_holes || !lost_ranges.is_empty() {
+        if scan.has_holes || !lost_ranges.is_empty() {
             metrics::counter!("rivven_damage_found_total").increment(1);
             // Reads and repairs must not rely on positions from before the damage.
             self.position_cache.remove(segment.number);
         }
-        if positions.has_holes {
+        if scan.has_holes {
             let has_lost_batches = !lost_ranges.is_empty();
             self.scrub.record_holes(segment.number, has_lost_batches);
         }

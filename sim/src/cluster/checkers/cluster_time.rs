@@ -154,48 +154,49 @@ impl ClusterTime {
 
     /// Records a message that `node` receives.
     pub fn on_receive(&mut self, node: u64, message: &Message, now: Duration) {
-        let idle = self.follower_idle_periods.entry(node).or_default();
+        let idle_period = self.follower_idle_periods.entry(node).or_default();
         if let Body::Heartbeat { .. } = message.body {
-            idle.unanswered_heartbeat_at.get_or_insert(now);
+            idle_period.unanswered_heartbeat_at.get_or_insert(now);
         } else if matches!(&message.body, Body::Append { entries, .. } if !entries.is_empty()) {
-            idle.last_entry = None;
+            idle_period.last_entry = None;
         }
     }
 
     /// Records an output of `node`.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others do not concern the time")]
     pub fn on_output(&mut self, node: u64, output: &Output, now: Duration) {
-        let idle = self.follower_idle_periods.entry(node).or_default();
+        let idle_period = self.follower_idle_periods.entry(node).or_default();
         match output {
             Output::Write(batch) if !batch.entries.is_empty() => {
-                idle.last_entry = None;
+                idle_period.last_entry = None;
                 if let Some(last_entry) = batch.entries.last()
                     && let Some(command) = last_entry.command()
                     && time_in(command).is_some()
                 {
-                    idle.last_entry = Some(WrittenEntry { index: last_entry.at.index, written_at: now });
+                    idle_period.last_entry =
+                        Some(WrittenEntry { index: last_entry.at.index, written_at: now });
                 }
             }
-            Output::SaveSnapshot(snapshot) => idle.snapshot_index = snapshot.at.index,
+            Output::SaveSnapshot(snapshot) => idle_period.snapshot_index = snapshot.at.index,
             Output::Send {
                 message: node::Message::Raft(Message { body: Body::HeartbeatResponse { .. }, .. }),
                 ..
             } => {
-                let Some(heartbeat_at) = idle.unanswered_heartbeat_at.take() else { return };
+                let Some(heartbeat_at) = idle_period.unanswered_heartbeat_at.take() else { return };
                 let previous_heartbeat_at =
-                    core::mem::replace(&mut idle.last_answered_heartbeat_at, heartbeat_at);
+                    core::mem::replace(&mut idle_period.last_answered_heartbeat_at, heartbeat_at);
                 let gap_max = self.half_election_timeout.max(HARMLESS_HEARTBEAT_GAP);
                 let has_kept_leader = heartbeat_at <= previous_heartbeat_at + gap_max;
                 if has_kept_leader {
-                    idle.until = previous_heartbeat_at;
+                    idle_period.until = previous_heartbeat_at;
                 }
             }
             // The node has won an election.
             Output::Event(Event::Standing(soft_state)) if soft_state.role == Role::Leader => {
-                if let Some(last_entry) = idle.last_entry.take()
-                    && last_entry.index > idle.snapshot_index
+                if let Some(last_entry) = idle_period.last_entry.take()
+                    && last_entry.index > idle_period.snapshot_index
                 {
-                    let duration = idle.until.saturating_sub(last_entry.written_at);
+                    let duration = idle_period.until.saturating_sub(last_entry.written_at);
                     self.owed_time_by_term
                         .insert(soft_state.term, OwedTime { after_index: last_entry.index, duration });
                 } else {
@@ -213,8 +214,8 @@ impl ClusterTime {
 
     /// Checks the next committed entry, before which the cluster has this feature level.
     pub fn on_commit(&mut self, at: Position, content: Option<&Content>, feature_level: u16) -> Verdict {
-        let Some(Content::Command(entry)) = content else { return Ok(()) };
-        let Some(entry_time) = time_in(entry).map(|time| time.elapsed()) else { return Ok(()) };
+        let Some(Content::Command(command)) = content else { return Ok(()) };
+        let Some(entry_time) = time_in(command).map(|time| time.elapsed()) else { return Ok(()) };
         self.cluster_time = self.cluster_time.max(entry_time);
         let previous_entry = self.last_timed_entry;
         self.last_timed_entry = TimedEntry { index: at.index, cluster_time: entry_time };
@@ -226,10 +227,11 @@ impl ClusterTime {
 
         // While a deadline is pending, cluster time advances by about the time in which the leader was idle.
         let leader_idle = core::mem::take(&mut self.longest_leader_idle);
-        let was_idle_in_between = (previous_entry.index..at.index).contains(&leader_idle.last_index);
+        let was_idle_since_previous_entry =
+            (previous_entry.index..at.index).contains(&leader_idle.last_index);
         let has_lost_idle_time =
             entry_time + LOST_TIME_MAX < previous_entry.cluster_time + leader_idle.duration();
-        if self.has_long_session && was_idle_in_between && has_lost_idle_time {
+        if self.has_long_session && was_idle_since_previous_entry && has_lost_idle_time {
             let description = format!(
                 "cluster time has lost the {:?} in which a leader was idle at index {}",
                 leader_idle.duration(),
@@ -238,7 +240,7 @@ impl ClusterTime {
             return broken(Rule::Leases, description);
         }
         let do_sessions_expire = feature_level >= LEASES;
-        if do_sessions_expire && lifetime_in(entry) == Some(LONG_SESSION_LIFETIME) {
+        if do_sessions_expire && lifetime_in(command) == Some(LONG_SESSION_LIFETIME) {
             self.has_long_session = true;
         }
 

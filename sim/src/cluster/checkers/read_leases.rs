@@ -65,7 +65,7 @@ impl ReadLeases {
         lease: Option<(Term, &Membership)>,
         contact_cutoff: Duration,
     ) -> Verdict {
-        let Some((term, members)) = lease else {
+        let Some((term, membership)) = lease else {
             self.leases.remove(&leader);
             return Ok(());
         };
@@ -74,19 +74,19 @@ impl ReadLeases {
         if self.transferred_terms.contains(&term) {
             return violation("after a leadership transfer");
         }
-        let last_lease =
-            self.leases.entry(leader).or_insert_with(|| Lease { term, members: members.clone() });
-        if last_lease.term != term || last_lease.members != *members {
+        let previous_lease =
+            self.leases.entry(leader).or_insert_with(|| Lease { term, members: membership.clone() });
+        if previous_lease.term != term || previous_lease.members != *membership {
             let only_leader = BTreeSet::from_iter(NodeId::new(leader));
-            let is_sole_voter = members.is_quorum(&only_leader);
-            let is_same_term = last_lease.term == term;
-            *last_lease = Lease { term, members: members.clone() };
+            let is_sole_voter = membership.is_quorum(&only_leader);
+            let is_same_term = previous_lease.term == term;
+            *previous_lease = Lease { term, members: membership.clone() };
             if is_same_term && !is_sole_voter {
                 return violation("across a membership change");
             }
         }
         // A node that has recently heard from its leader has promised not to vote for another one.
-        let has_promised = |node: &NodeId| {
+        let is_bound_by_promise = |node: &NodeId| {
             let has_recent_contact = node.value() == leader
                 || self
                     .last_contact_at
@@ -96,14 +96,14 @@ impl ReadLeases {
                 self.last_vote_terms.get(&node.value()).is_some_and(|vote_term| *vote_term > term);
             has_recent_contact && !has_voted_since
         };
-        let promising_nodes: BTreeSet<NodeId> = members.members().filter(has_promised).collect();
-        if members.is_quorum(&promising_nodes) {
+        let bound_nodes: BTreeSet<NodeId> = membership.members().filter(is_bound_by_promise).collect();
+        if membership.is_quorum(&bound_nodes) {
             return Ok(());
         }
         broken(
             Rule::ReadLeases,
             format!(
-                "node {leader} holds a read lease in term {term}, to which only {promising_nodes:?} are bound"
+                "node {leader} holds a read lease in term {term}, to which only {bound_nodes:?} are bound"
             ),
         )
     }

@@ -53,9 +53,9 @@ struct Operator {
 pub(super) async fn run_procedures(actor: Actor, procedures: Vec<Window>) {
     let expected_member_count = to_usize(actor.shape().nodes);
     let mut operator = Operator { client: actor.open_client(Caller::Operator), actor, expected_member_count };
-    for window in procedures {
-        operator.actor.wait_until(window.begins).await;
-        match &window.fault {
+    for procedure in procedures {
+        operator.actor.wait_until(procedure.begins).await;
+        match &procedure.fault {
             Fault::RollingRestart => operator.rolling_restart().await,
             Fault::RollingUpgrade => operator.rolling_upgrade().await,
             Fault::VolumeReplacement { nodes } => operator.replace_volumes(nodes).await,
@@ -63,7 +63,7 @@ pub(super) async fn run_procedures(actor: Actor, procedures: Vec<Window>) {
             Fault::ScaleDown { node } => operator.scale_down(*node).await,
             _ => {}
         }
-        operator.actor.report_effect(&window);
+        operator.actor.report_effect(&procedure);
     }
     operator.actor.set_operator_goal(None);
 }
@@ -150,14 +150,14 @@ impl Operator {
     /// Manual: Operating, "Readiness". Returns the number of each host with the ID of its node.
     async fn wait_all_ready(&self) -> Vec<(u64, NodeId)> {
         let attempt = || async {
-            let hosts = hosts_and_nodes_of(&self.client.members().await.map_err(error_text)?);
-            if hosts.len() != self.expected_member_count {
-                return Err(format!("the members are {hosts:?}"));
+            let hosts_and_nodes = hosts_and_nodes_of(&self.client.members().await.map_err(error_text)?);
+            if hosts_and_nodes.len() != self.expected_member_count {
+                return Err(format!("the members are {hosts_and_nodes:?}"));
             }
-            for (host, _) in &hosts {
+            for (host, _) in &hosts_and_nodes {
                 self.check_ready(*host).await?;
             }
-            Ok(hosts)
+            Ok(hosts_and_nodes)
         };
         self.retry("all nodes are ready", attempt).await
     }
@@ -181,13 +181,14 @@ impl Operator {
         for (host, node) in self.wait_all_ready().await {
             let client = self.actor.open_client_at(address_of(host));
             // A client discovers the other members after its first query, which is skipped while faults occur.
-            let is_connected = self.actor.phase() >= Phase::Quorum && client.metadata().await.is_ok();
+            let has_discovered_members =
+                self.actor.phase() >= Phase::Quorum && client.metadata().await.is_ok();
             let was_ready = self.wait_until_stoppable(node).await;
             self.stop_host_for_a_while(host).await;
-            if is_connected && !was_ready {
+            if has_discovered_members && !was_ready {
                 // The node may have lost power between its answer to the query and the client's request for the members.
                 self.actor.report(WorkloadEvent::Exempt(Exemption::LostBeforeDiscovery));
-            } else if is_connected && self.expected_member_count > 2 {
+            } else if has_discovered_members && self.expected_member_count > 2 {
                 // The other members still form a quorum.
                 let attempt = || async { client.metadata().await.map_err(error_text) };
                 self.retry("a client that was given only the stopped node has found another", attempt).await;
@@ -264,8 +265,14 @@ impl Operator {
             () = signing_loop => unreachable!("it never ends"),
         };
         self.actor.report(WorkloadEvent::Enrolled(welcome.node));
-        self.actor.claim(linearization_window, (token.id(), welcome.node), |(id, node), state| {
-            Some(state.tokens.as_ref()?.token(id).is_some_and(|token| token.admitted.contains(&node.value())))
+        self.actor.claim(linearization_window, (token.id(), welcome.node), |(token_id, node), state| {
+            Some(
+                state
+                    .tokens
+                    .as_ref()?
+                    .token(token_id)
+                    .is_some_and(|token| token.admitted.contains(&node.value())),
+            )
         });
         Ok(welcome)
     }
@@ -289,9 +296,9 @@ impl Operator {
         if self.actor.one_in(3) {
             token = self.create_token().await;
             reason = "revoked";
-            let id = token.id();
+            let token_id = token.id();
             self.retry("a token is revoked", || async {
-                self.client.revoke_token(&id).await.map_err(error_text)
+                self.client.revoke_token(&token_id).await.map_err(error_text)
             })
             .await;
         } else if self.actor.one_in(2)
@@ -326,7 +333,7 @@ impl Operator {
             let Some(former_node) = self.wait_all_ready_and_find_node(host).await else { continue };
             self.raise_feature_level().await;
             // The disk sometimes has the only copy of a partition.
-            let has_last_copy = self.actor.one_in(2) && self.create_scratch_topic(former_node).await;
+            let has_scratch_topic = self.actor.one_in(2) && self.create_scratch_topic(former_node).await;
             self.wait_all_ready().await;
             let are_all_ready = true;
             self.command_host(host, HostCommand::Wipe(are_all_ready));
@@ -341,7 +348,7 @@ impl Operator {
                 self.command_host(host, HostCommand::Wipe(are_all_ready));
                 self.join(host).await;
             }
-            if has_last_copy {
+            if has_scratch_topic {
                 self.delete_scratch_topic(former_node).await;
             }
             self.wait_ready(host).await;

@@ -222,11 +222,11 @@ fn random_target(run: &mut Run, disk: &SimFolder, fault: Fault) -> Option<(Strin
     names.retain(|name| name.contains(name_pattern) && !name.starts_with("damaged"));
     let name = pick_if_any(rng, &names)?.clone();
     let content = disk.content(&name)?;
-    let records = layout::record_ranges(&content);
+    let record_ranges = layout::record_ranges(&content);
     // The index after the last record gives `None`, which stands for a place that need not be in a record.
-    let record = records.get(below(rng, records.len() + 1));
+    let record = record_ranges.get(below(rng, record_ranges.len() + 1));
     let offset = match (fault, record) {
-        (Fault::HeaderByte, _) if records.is_empty() || name_pattern != SEGMENT_PREFIX => return None,
+        (Fault::HeaderByte, _) if record_ranges.is_empty() || name_pattern != SEGMENT_PREFIX => return None,
         (Fault::HeaderByte, Some(record)) => record.start + below(rng, RECORD_HEADER_BYTES),
         (Fault::HeaderByte, None) => below(rng, SEGMENT_HEADER_BYTES),
         (Fault::ForeignHeader | Fault::WrongContent, _) => 0,

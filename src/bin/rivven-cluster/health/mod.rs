@@ -90,8 +90,8 @@ pub async fn health(options: &Options) -> Result<(), Failure> {
     let survey = if options.wait {
         let time_limit = timeout.unwrap_or(WAIT_TIME_LIMIT);
         let surveyor = Surveyor::open(&options.connection, time_limit.min(LEADER_TIMEOUT))?;
-        let final_survey = wait_for_condition(surveyor, condition, time_limit);
-        with_wait_notice(&condition.description(), final_survey).await?
+        let waiting = wait_for_condition(surveyor, condition, time_limit);
+        with_wait_notice(&condition.description(), waiting).await?
     } else {
         let mut surveyor = Surveyor::open(&options.connection, timeout.unwrap_or(LEADER_TIMEOUT))?;
         let survey = with_wait_notice("all members to answer", surveyor.survey()).await?;

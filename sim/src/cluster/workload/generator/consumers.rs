@@ -203,15 +203,15 @@ impl CheckedConsumer {
     fn claim_deleted(&self, actor: &Actor, partition: PartitionId, delete_before: Offset, log_start: Offset) {
         let mut earlier_boundaries =
             self.batch_boundaries.range((partition, Offset::default())..=(partition, delete_before));
-        let Some(&(_, boundary)) = earlier_boundaries.next_back() else { return };
-        actor.claim(When::ANY_SO_FAR, (partition, log_start, boundary), move |_, state| {
+        let Some(&(_, last_boundary)) = earlier_boundaries.next_back() else { return };
+        actor.claim(When::ANY_SO_FAR, (partition, log_start, last_boundary), move |_, state| {
             // `ordered` is the metadata command that has led to this state of the model.
             let possible_loss = Delta::MayHaveLost(partition);
             let is_unclean_election = state
                 .metadata_command
                 .as_ref()
                 .is_some_and(|command| command.deltas.contains(&possible_loss));
-            Some(boundary <= log_start || is_unclean_election)
+            Some(last_boundary <= log_start || is_unclean_election)
         });
     }
 
