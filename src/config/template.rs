@@ -77,10 +77,10 @@ pub(super) fn shared_settings(settings: &Settings) -> SharedSettings {
 /// Returns the inheritable settings that differ from their defaults, followed by the cluster-wide limits.
 fn non_default_settings(settings: &Settings) -> Vec<Setting> {
     let inheritable = inheritable_settings(settings);
-    let memory_budget =
+    let budget_change =
         settings_differing_from(MINIMAL_FILE, inheritable.iter().filter(|setting| is_memory_budget(setting)));
     // This file sets only the member's memory budget, so its other values are the defaults for that budget.
-    let defaults_text = apply_settings(MINIMAL_FILE, &memory_budget).unwrap_or_default();
+    let defaults_text = apply_settings(MINIMAL_FILE, &budget_change).unwrap_or_default();
     let non_defaults = settings_differing_from(&defaults_text, inheritable.iter());
     // These limits are passed on even if they have their defaults, because the file of a joining node may have other values.
     let cluster_wide = inheritable
@@ -88,7 +88,7 @@ fn non_default_settings(settings: &Settings) -> Vec<Setting> {
         .filter(|setting| CLUSTER_WIDE_LIMITS.contains(&setting.key.as_str()))
         .cloned()
         .collect();
-    [memory_budget, non_defaults, cluster_wide].concat()
+    [budget_change, non_defaults, cluster_wide].concat()
 }
 
 /// Returns the `raft` and `partitioning` keys of `shared`. A member of any release sends these; newer ones send more.
@@ -225,7 +225,7 @@ pub(super) fn placement_settings(rack: Option<&str>, is_learner: bool) -> Vec<Se
 /// Returns the changes that adapt the file of the `former` node in a directory to the `node` that replaces it.
 pub(super) fn successor_settings(
     former: &Settings,
-    tls: &TlsPaths,
+    default_tls_paths: &TlsPaths,
     node: NodeId,
     address: &PeerName,
     peers: &[PeerName],
@@ -241,7 +241,7 @@ pub(super) fn successor_settings(
             changes.push(setting(Some("gossip"), "bind_port", &gossip_port(address)));
         }
     }
-    if former.tls.as_ref() != Some(tls) {
+    if former.tls.as_ref() != Some(default_tls_paths) {
         changes.push(setting(None, "tls", DEFAULT_TLS_SECTION));
     }
     if let Some(metrics_address) = options.metrics_address {
@@ -284,10 +284,10 @@ fn is_safe_to_inherit(setting: &Setting) -> bool {
 /// Logs a warning for each value that is replaced, and for each that this release or the layout of the file does not allow.
 pub(super) fn apply_inherited_settings(original_text: &str, member_settings: &[Setting]) -> String {
     // The memory budget is applied first, because it changes the defaults with which the other settings are compared.
-    let memory_budget = member_settings
+    let valid_budgets = member_settings
         .iter()
         .filter(|setting| is_memory_budget(setting) && setting.value.parse::<u64>().is_ok());
-    let budget_change = settings_differing_from(original_text, memory_budget);
+    let budget_change = settings_differing_from(original_text, valid_budgets);
     let mut text = apply_settings(original_text, &budget_change).unwrap_or_else(|| original_text.to_owned());
     let safe_settings = member_settings.iter().filter(|setting| is_safe_to_inherit(setting));
     let differing_settings = settings_differing_from(&text, safe_settings);

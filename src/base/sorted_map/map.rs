@@ -207,19 +207,19 @@ impl<K, V> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         let (Ok(position) | Err(position)) = self.search(key);
-        let mut split_map = SortedMap::new();
-        split_map.leading_chunks = self.leading_chunks.split_off(position.chunk_index);
-        split_map.last_chunk = mem::take(&mut self.last_chunk);
+        let mut upper_map = SortedMap::new();
+        upper_map.leading_chunks = self.leading_chunks.split_off(position.chunk_index);
+        upper_map.last_chunk = mem::take(&mut self.last_chunk);
         if position.entry_index > 0 {
             // The first chunk that was moved also has entries below `key`. They become the last chunk of this map.
-            let split_entries = split_map.chunk_mut(0).split_off(position.entry_index);
-            self.last_chunk = mem::replace(split_map.chunk_mut(0), split_entries);
+            let upper_entries = upper_map.chunk_mut(0).split_off(position.entry_index);
+            self.last_chunk = mem::replace(upper_map.chunk_mut(0), upper_entries);
         }
-        for chunk_index in 0..=split_map.leading_chunks.len() {
-            split_map.length += split_map.chunk(chunk_index).len();
+        for chunk_index in 0..=upper_map.leading_chunks.len() {
+            upper_map.length += upper_map.chunk(chunk_index).len();
         }
-        self.length -= split_map.length;
-        split_map
+        self.length -= upper_map.length;
+        upper_map
     }
 
     /// Returns `Ok` with the position of a key, or `Err` with the position at which it belongs. That position is past the

@@ -308,10 +308,10 @@ impl Executor {
     /// after [`STUCK_AFTER`].
     pub(super) fn node_specific_lag(&self, cx: &Context) -> Duration {
         let Some(RunningTask { kind, started_at, .. }) = &self.running else { return Duration::ZERO };
-        let duration = cx.now.saturating_since(*started_at);
+        let elapsed = cx.now.saturating_since(*started_at);
         let is_specific_to_this_node =
-            matches!(kind, TaskKind::Apply | TaskKind::Restore) || duration >= STUCK_AFTER;
-        if is_specific_to_this_node { duration.max(self.lag(cx)) } else { Duration::ZERO }
+            matches!(kind, TaskKind::Apply | TaskKind::Restore) || elapsed >= STUCK_AFTER;
+        if is_specific_to_this_node { elapsed.max(self.lag(cx)) } else { Duration::ZERO }
     }
 
     /// Returns the time at which this follower tells its leader that it is behind.
@@ -327,9 +327,9 @@ impl Executor {
 
 impl Part for Executor {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let abandon_at = self.read_only_calls.front().map(|queued_call| queued_call.queued_at + WAIT_MAX);
+        let reject_at = self.read_only_calls.front().map(|queued_call| queued_call.queued_at + WAIT_MAX);
         let next_report_at = self.running.as_ref().map(|running| running.next_report_at);
-        [abandon_at, next_report_at, self.behind_notification_due_at(cx)].into_iter().flatten().min()
+        [reject_at, next_report_at, self.behind_notification_due_at(cx)].into_iter().flatten().min()
     }
 
     /// Reports a slow state machine to the operator and to the leader.

@@ -100,11 +100,11 @@ impl Durable {
         Some(listing.address.clone())
     }
 
-    /// Returns the addresses of `members`, skipping those whose address is unknown.
+    /// Returns the addresses of `membership`, skipping those whose address is unknown.
     #[cfg(feature = "config-base")]
     pub(crate) fn addresses_of(
         &self,
-        members: &crate::raft::Membership,
+        membership: &crate::raft::Membership,
     ) -> Result<Vec<PeerName>, StartError> {
         let cluster_state = self.cluster_state()?;
         // An initial member that is still alone is not in the member directory yet, but may be registered in the metadata.
@@ -113,7 +113,7 @@ impl Durable {
             let registered_address = || cluster_state.metadata().node(node).map(|record| &record.address);
             listed_address.or_else(registered_address).cloned()
         };
-        Ok(members.members().filter_map(address_of).collect())
+        Ok(membership.members().filter_map(address_of).collect())
     }
 
     /// Returns the index at which the log continues, if a forced recovery waits for the next start.

@@ -84,18 +84,18 @@ impl Core<'_> {
         let mut ended_session_count = 0;
         let active_version = self.cx.cluster_state.version();
         let mut control_entry = None;
-        let mut failure = None;
+        let mut call_error = None;
         // The callback runs for each `Call` that the entry causes. It returns the state machine's answer, or else empty bytes.
-        let outcome = self.cx.cluster_state.apply_with_callback(position, payload, |context, call| {
+        let outcome = self.cx.cluster_state.apply_with_callback(position, payload, |call_context, call| {
             if let Call::Control(control) = call {
                 control_entry = Some(control.clone());
             }
-            if failure.is_some() {
+            if call_error.is_some() {
                 return Bytes::new();
             }
-            let Some(effect) = Effect::of(&context, call, active_version) else { return Bytes::new() };
-            let answer = host.apply_effect(&context, effect).unwrap_or_else(|error| {
-                failure = Some(error);
+            let Some(effect) = Effect::of(&call_context, call, active_version) else { return Bytes::new() };
+            let answer = host.apply_effect(&call_context, effect).unwrap_or_else(|error| {
+                call_error = Some(error);
                 Bytes::new()
             });
             match effect {
@@ -107,7 +107,7 @@ impl Core<'_> {
         });
         effort::spend(ENTRY_EFFORT * to_u64(ended_session_count));
         self.cx.count_work(ended_session_count);
-        if let Some(error) = failure {
+        if let Some(error) = call_error {
             self.halt(Halt::StateMachineFailed(self.describe_failure(error)));
             return outcome;
         }
@@ -184,8 +184,8 @@ impl Core<'_> {
     pub(super) fn propagate_changes(&mut self, applied_before: LogIndex) {
         let has_waiting_queries = self.state.waiting_queries.has_waiting();
         // The changed keys are requested only if a query waits.
-        let watched_after = has_waiting_queries.then_some(applied_before);
-        let Some(summary) = self.host.change_summary(watched_after) else { return };
+        let keys_changed_after = has_waiting_queries.then_some(applied_before);
+        let Some(summary) = self.host.change_summary(keys_changed_after) else { return };
         match summary.next_deadline {
             Ok(deadline) => self.cx.state_machine_deadline = deadline.map(ClusterTime::at_or_after),
             Err(error) => return self.halt(Halt::StateMachineFailed(self.describe_failure(error))),
@@ -202,10 +202,11 @@ impl Core<'_> {
     /// Reads the deadline of the state machine's next timer when the node starts.
     pub(in crate::node) fn read_initial_deadline(&mut self) -> Result<(), StateMachineFailure> {
         // No query waits yet, so the changed keys are not needed.
-        let watched_after = None;
+        let keys_changed_after = None;
         // The host has a summary only after a change, such as a restore. Otherwise ask the state machine itself.
-        let summary = self.host.change_summary(watched_after);
-        let summary = summary.unwrap_or_else(|| calls::change_summary(self.host.machine(), watched_after));
+        let summary = self.host.change_summary(keys_changed_after);
+        let summary =
+            summary.unwrap_or_else(|| calls::change_summary(self.host.machine(), keys_changed_after));
         let deadline = summary.next_deadline.map_err(|error| self.describe_failure(error))?;
         self.cx.state_machine_deadline = deadline.map(ClusterTime::at_or_after);
         Ok(())
@@ -216,8 +217,8 @@ impl Core<'_> {
         let Core { cx, state, .. } = self;
         match control {
             // The entry activates a version of the state machine, which this binary must support.
-            ControlEntry::InForce(rules) => {
-                if let Err(mismatch) = state.binary_versions.own.check(&rules) {
+            ControlEntry::InForce(active_rules) => {
+                if let Err(mismatch) = state.binary_versions.own.check(&active_rules) {
                     self.halt(Halt::OtherRules(mismatch));
                 }
             }
@@ -233,8 +234,8 @@ impl Core<'_> {
             }
             ControlEntry::Mark { .. } => self.run_or_schedule(TaskKind::HashState),
             ControlEntry::Audit => {
-                let joins_audit = state.audits.on_audit_applied(cx);
-                if joins_audit && cx.driver.runs_jobs && state.state_transfer.is_current(cx) {
+                let takes_part = state.audits.on_audit_applied(cx);
+                if takes_part && cx.driver.runs_jobs && state.state_transfer.is_current(cx) {
                     state.verdict.begin_audit_round(cx);
                     self.run_or_schedule(TaskKind::Audit);
                 }

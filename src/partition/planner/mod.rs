@@ -176,8 +176,8 @@ struct ReplicaBalance {
 fn balance_replicas(table: &mut PlacementTable<'_>) -> ReplicaBalance {
     let mut quotas = quota::for_replicas(table);
     let initial_outstanding_moves = certificate::outstanding_moves(table, &quotas);
-    let unresolved = fill::move_directly(table, &mut quotas);
-    chain::place_by_chains(table, &mut quotas, unresolved);
+    let without_direct_move = fill::move_directly(table, &mut quotas);
+    chain::place_by_chains(table, &mut quotas, without_direct_move);
     let bound_after_chains = certificate::moves_lower_bound(table, &quotas, initial_outstanding_moves);
     let proof = if quotas.are_met() && table.move_count() <= bound_after_chains {
         Proof::Minimal

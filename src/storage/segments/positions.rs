@@ -93,13 +93,13 @@ impl BatchPositions {
         extent: &LogExtent,
         from: Offset,
     ) -> Vec<Entry<PayloadLocation>> {
-        let mut valid_end = extent.end;
+        let mut valid_end_offset = extent.end;
         for block in self.blocks_of(partition, extent).rev() {
             if from < block.first {
                 // This block was written later, so it replaces the earlier blocks from its first offset on.
-                valid_end = valid_end.min(block.first);
+                valid_end_offset = valid_end_offset.min(block.first);
             } else if from < block.end {
-                return block.unpack(extent.segment, from, valid_end);
+                return block.unpack(extent.segment, from, valid_end_offset);
             }
         }
         Vec::new()
@@ -112,13 +112,13 @@ impl BatchPositions {
         extent: &LogExtent,
         from: Offset,
     ) -> Offset {
-        let mut end = extent.end;
+        let mut missing_end = extent.end;
         for block in self.blocks_of(partition, extent) {
             if from < block.first {
-                end = end.min(block.first);
+                missing_end = missing_end.min(block.first);
             }
         }
-        end
+        missing_end
     }
 
     /// Returns the offsets in an extent whose batches are missing or have no payload.

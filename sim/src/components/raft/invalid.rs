@@ -177,8 +177,8 @@ impl Group {
             2 => disk.hard_state.term = self.random_position(member_index).term,
             _ => {
                 // Move one entry, or the snapshot if the draw is past the last entry.
-                let drawn_entry = self.draw_below(disk.entries.len() + 1);
-                let position = match disk.entries.get_mut(drawn_entry) {
+                let entry_index = self.draw_below(disk.entries.len() + 1);
+                let position = match disk.entries.get_mut(entry_index) {
                     Some(entry) => &mut entry.at,
                     None => &mut disk.snapshot.at,
                 };

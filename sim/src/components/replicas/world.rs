@@ -327,19 +327,19 @@ impl World {
                     host.log.append(&batch);
                     host.is_dirty = true;
                 }
-                Effect::Truncate(end) => {
-                    host.log.truncate(end.value());
+                Effect::Truncate(end_offset) => {
+                    host.log.truncate(end_offset.value());
                     host.is_dirty = true;
                 }
-                Effect::Trim(start) => {
+                Effect::Trim(start_offset) => {
                     self.marks.add(Mark::Trimmed, 1);
-                    host.log.trim(start.value());
+                    host.log.trim(start_offset.value());
                     host.is_dirty = true;
                 }
-                // The replica discards its log, and continues at `start`.
-                Effect::Restart(start) => {
+                // The replica discards its log, and continues at `start_offset`.
+                Effect::Restart(start_offset) => {
                     host.log.records.clear();
-                    host.log.start = start.value();
+                    host.log.start = start_offset.value();
                     host.is_dirty = true;
                 }
                 Effect::Propose(alteration) => self.send(Packet::Alter(alteration)),

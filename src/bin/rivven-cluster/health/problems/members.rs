@@ -14,10 +14,15 @@ use crate::plural::counted;
 /// Time for which a committed entry may wait for the state machine without a note.
 const APPLY_LAG_MAX: Duration = Duration::from_secs(5);
 
-pub fn examine(health: &ClusterHealth, member: &MemberHealth, survey: &Survey, findings: &mut Vec<Finding>) {
+pub fn examine(
+    cluster_health: &ClusterHealth,
+    member: &MemberHealth,
+    survey: &Survey,
+    findings: &mut Vec<Finding>,
+) {
     let node = member.node;
     let Some(status) = &member.status else {
-        findings.push(explain_no_answer(health, member, survey).for_node(node));
+        findings.push(explain_no_answer(cluster_health, member, survey).for_node(node));
         return;
     };
     let mut member_findings = Vec::new();
@@ -38,7 +43,7 @@ pub fn examine(health: &ClusterHealth, member: &MemberHealth, survey: &Survey, f
     }
     member_findings
         .extend(member.problems.iter().filter_map(|problem| explain_reported_problem(node, problem)));
-    member_findings.extend(explain_not_ready(health, member, &member_findings));
+    member_findings.extend(explain_not_ready(cluster_health, member, &member_findings));
     for mut finding in member_findings {
         // A finding is about this member, unless it names a peer.
         finding.node.get_or_insert(node);
@@ -47,7 +52,7 @@ pub fn examine(health: &ClusterHealth, member: &MemberHealth, survey: &Survey, f
 }
 
 /// Explains a member that does not answer. The reason of a failed handshake arrives only as text.
-fn explain_no_answer(health: &ClusterHealth, member: &MemberHealth, survey: &Survey) -> Finding {
+fn explain_no_answer(cluster_health: &ClusterHealth, member: &MemberHealth, survey: &Survey) -> Finding {
     let node = member.node;
     let address = member.address.as_ref().map_or("an unknown address", PeerName::as_str);
     let reason = no_answer_reason(member);
@@ -72,16 +77,16 @@ fn explain_no_answer(health: &ClusterHealth, member: &MemberHealth, survey: &Sur
     let is_timeout = reason.ends_with("does not answer") || reason.ends_with("no answer in time");
     let detail = if is_timeout { String::new() } else { format!(" ({reason})") };
     let mut message = format!("node {node} does not answer at {address}{detail}");
-    if let Some(join) = health.pending_joins.iter().find(|join| join.replaces.contains(&node)) {
-        let next_step = stuck_replacement_advice(health, node)
+    if let Some(join) = cluster_health.pending_joins.iter().find(|join| join.replaces.contains(&node)) {
+        let next_step = stuck_replacement_advice(cluster_health, node)
             .unwrap_or_else(|| format!("wait until node {} has replaced it", join.node));
         return Finding::problem("node_down", message, next_step);
     }
-    let connected_nodes = members_connected_to(health, node);
+    let connected_nodes = members_connected_to(cluster_health, node);
     let next_step = if !connected_nodes.is_empty() {
         message += &format!(", although it has just been connected to {}", nodes(connected_nodes));
         "repeat `health`; if this stays, check the network and the firewall from here to that address"
-    } else if health.leader.is_some() {
+    } else if cluster_health.leader.is_some() {
         "read its log, and start it with `run`; if it runs, check its network; if its disk is lost, `token create`, and `join` there"
     } else {
         "read its log, and start it with `run`; if it runs, check its network"
@@ -95,9 +100,9 @@ fn no_answer_reason(member: &MemberHealth) -> &str {
     text.strip_prefix("it does not answer (").and_then(|rest| rest.strip_suffix(')')).unwrap_or(text)
 }
 
-fn members_connected_to(health: &ClusterHealth, node: NodeId) -> Vec<NodeId> {
+fn members_connected_to(cluster_health: &ClusterHealth, node: NodeId) -> Vec<NodeId> {
     let mut connected_nodes = Vec::new();
-    for member in &health.members {
+    for member in &cluster_health.members {
         if let Some(status) = &member.status
             && status.peers.iter().any(|peer| peer.state == LinkState::Up { node })
         {
@@ -181,7 +186,7 @@ fn explain_reported_problem(node: NodeId, problem: &Problem) -> Option<Finding> 
 
 /// Explains why a member is not ready. Returns `None` if it is ready, or if another finding has the cause.
 fn explain_not_ready(
-    health: &ClusterHealth,
+    cluster_health: &ClusterHealth,
     member: &MemberHealth,
     member_findings: &[Finding],
 ) -> Option<Finding> {
@@ -191,7 +196,7 @@ fn explain_not_ready(
     let (cause, advice) = text.split_once("; ").unwrap_or((text, "wait"));
     let reason = member.health.as_ref().and_then(|node_health| node_health.ready.as_ref().err());
     let next_step = match reason {
-        Some(NotReady::NoLeader | NotReady::Unconfirmed) if health.leader.is_none() => return None,
+        Some(NotReady::NoLeader | NotReady::Unconfirmed) if cluster_health.leader.is_none() => return None,
         Some(NotReady::DiskHung) if has_finding("disk_hung") => return None,
         Some(NotReady::DiskFull) if has_finding("disk_full") => return None,
         Some(NotReady::Diverged) if has_finding("diverged") => return None,
