@@ -119,11 +119,11 @@ impl NodeFolder {
     ) -> Result<Contents, OfflineError> {
         let _lock = self.lock()?;
         let existing_file = if self.file().exists() { Some(NodeFile::read(&self.file())?) } else { None };
-        // Without a node and a CA, the restore fails below. It then leaves no `restore.begun`, so that `init` can still run.
-        if existing_file.is_some()
+        let has_node_or_authority = existing_file.is_some()
             || options.authority.is_some()
-            || Authority::exists(&self.path().join(AUTHORITY_DIR))
-        {
+            || Authority::exists(&self.path().join(AUTHORITY_DIR));
+        // Without either, the restore fails below. It then leaves no `restore.begun`, so that `init` can still run.
+        if has_node_or_authority {
             self.begin_restore()?;
         }
         backup.check_database()?;
@@ -132,6 +132,7 @@ impl NodeFolder {
         let authority_dir = self.checked_authority_dir(&owner, options)?;
         let address = self.restored_address(&backup, existing_file.as_ref(), options)?;
         let config_text = self.restored_config_text(&owner, &address, existing_file.as_ref(), options)?;
+        // The comment marks the node as set up, so that it never bootstraps a second cluster.
         let config_text = ENROLLED_COMMENT.append_to_text(&config_text);
         let data_folder = SystemFolder::claim(&self.data_dir_in(&config_text))?;
         let was_interrupted = existing_file.is_none() && self.path().join(STAGED_CONFIG_FILE).exists();
@@ -282,8 +283,9 @@ impl NodeFolder {
                 no_peers,
                 &options.node,
             ));
-            if !settings.votes {
-                changes.push(template::setting(Some("raft"), "learner", &false));
+            let was_learner = !settings.votes;
+            if was_learner {
+                changes.push(template::setting(Some("raft"), "learner", &is_learner));
             }
             let existing_bytes = fs::read(self.file()).map_err(|error| self.io_error(error))?;
             // `NodeFile::read` has already decoded this file.

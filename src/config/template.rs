@@ -1,4 +1,7 @@
 //! The YAML file that `init` and `join` write, and the settings that a joining node inherits.
+//!
+//! A [`Setting`] is one key with its value as text, whereas [`Settings`] is a whole parsed file. A member sends
+//! [`SharedSettings`] to a joining node.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
@@ -101,11 +104,11 @@ pub(super) fn baseline_settings(shared: &SharedSettings) -> Vec<Setting> {
 
 /// Returns all keys that a joining node would inherit from a node with `settings`, defaults included.
 fn inheritable_settings(settings: &Settings) -> Vec<Setting> {
-    let text = settings.effective();
-    // The name of the current section. No section has begun before the first line.
+    let text_with_defaults = settings.effective();
+    // The name of the current section, which is empty before the first line.
     let mut section = "";
     let mut inheritable = Vec::new();
-    for line in text.lines() {
+    for line in text_with_defaults.lines() {
         // The keys of a section are indented by two levels.
         if let Some(section_line) = line.strip_prefix("    ")
             && let Some((key, value)) = section_line.split_once(": ")
@@ -256,7 +259,7 @@ pub(super) fn apply_settings(text: &str, changes: &[Setting]) -> Option<String> 
     for Setting { section, key, value } in changes {
         text = edit::set_key(&text, section.as_deref(), key, value)?;
     }
-    parse_text(&text).is_ok().then_some(text)
+    if parse_text(&text).is_ok() { Some(text) } else { None }
 }
 
 /// Returns an equivalent file in which every key has a line of its own.

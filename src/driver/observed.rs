@@ -27,7 +27,7 @@ pub(crate) trait ObservedNode {
     /// Makes the caller responsible for scheduling the maintenance of the store.
     #[cfg(feature = "quic-base")]
     fn detach_maintenance(&mut self) -> crate::node::StoreMaintenance;
-    /// Consumes the node, or returns `None` if an earlier call has done so. Only `observe_stop` may follow.
+    /// Consumes the node and returns the work that is left, or `None` on a second call. Only `observe_stop` may follow.
     fn finish(&mut self) -> Option<Teardown>;
     fn log_event(&self, event: &Event, audit: &AuditLog);
     /// Notifies the observer that the node's outputs are drained.
@@ -47,6 +47,7 @@ pub(crate) struct Teardown {
 /// Panic message for a use of the node after [`ObservedNode::finish`].
 const EXPECT_RUNNING: &str = "the node has not ended";
 
+/// A node with the state machine `S` and the observer `O`.
 pub(crate) struct Observed<S, O> {
     /// `None` after [`ObservedNode::finish`].
     node: Option<NodeMachine<S>>,

@@ -289,6 +289,7 @@ impl<K, V> SortedMap<K, V> {
         Position { chunk_index: self.leading_chunks.len(), entry_index: self.last_chunk.len() }
     }
 
+    /// Returns the position of the last entry before `position`, if there is one.
     fn position_before(&self, position: Position) -> Option<Position> {
         if position.entry_index > 0 {
             return Some(Position { entry_index: position.entry_index - 1, ..position });
@@ -362,14 +363,15 @@ impl<K, V> SortedMap<K, V> {
         entry
     }
 
-    /// Merges a chunk with the next one if the former is empty, or if together they fill at most half a chunk.
+    /// Merges a chunk with the next one if it is empty, or if together they fill at most half a chunk.
     ///
-    /// Returns the length of the former chunk before the merge, or `None` if nothing was merged.
+    /// Returns the length that the chunk at `chunk_index` had before the merge, or `None` if nothing was merged.
     #[inline(never)]
     fn merge_with_next(&mut self, chunk_index: usize) -> Option<usize> {
         let chunk_length = self.chunk(chunk_index).len();
         let merged_length = chunk_length + self.chunk(chunk_index + 1).len();
-        if chunk_length > 0 && merged_length > chunk_capacity(self.length) / 2 {
+        let should_merge = chunk_length == 0 || merged_length <= chunk_capacity(self.length) / 2;
+        if !should_merge {
             return None;
         }
         let mut merged = self.leading_chunks.remove(chunk_index);
@@ -405,7 +407,8 @@ fn split_point(chunk_length: usize, entry_index: usize, map_length: usize) -> Op
         return None;
     }
     // An append starts a new chunk instead of halving this one, so that ascending keys fill their chunks completely.
-    Some(if entry_index == chunk_length { chunk_length } else { chunk_length / 2 })
+    let is_append = entry_index == chunk_length;
+    Some(if is_append { chunk_length } else { chunk_length / 2 })
 }
 
 /// Returns the number of entries in a full chunk, which is about the square root of the length of the map.

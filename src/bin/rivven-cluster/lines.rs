@@ -42,7 +42,7 @@ pub static LOG: LineQueue = LineQueue {
 pub struct LineQueue {
     /// Name of the thread that writes.
     thread_name: &'static str,
-    /// Called with the number of dropped lines. Logs it, or returns a notice to write in their place.
+    /// Called with the number of dropped lines. Either logs the number, or returns a notice to write in place of the lines.
     report_dropped: fn(u64) -> Option<String>,
     /// The channel to the writing thread. Unset before [`LineQueue::start`].
     sender: OnceLock<SyncSender<Message>>,

@@ -2,8 +2,8 @@
 //!
 //! # The problem
 //!
-//! A command can take milliseconds and a query seconds, and the node cannot know that beforehand. While its task runs
-//! them, its peers hear nothing and elect another leader, which is just as slow.
+//! A command can take milliseconds and a query seconds, and the node cannot know that beforehand. While its event loop
+//! runs them, its peers hear nothing and elect another leader, which is just as slow.
 //!
 //! # The idea
 //!
@@ -85,7 +85,7 @@ pub(super) struct QueuedCall {
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct FrozenQuery {
     pub(super) id: RequestId,
-    /// Index at which the copy was made.
+    /// The applied index when the copy was made.
     pub(super) applied: LogIndex,
 }
 
@@ -139,13 +139,13 @@ pub(super) struct Executor {
     query_bytes: usize,
     /// Counts the long polls in `read_only_calls` that run again because a key has changed.
     pub(super) repeated: RepeatedQueries,
-    /// Duration of the last read-only task, less that of the tasks since. Commands have priority until it is zero.
+    /// Time that the last read-only task took, minus the time of all later tasks. Commands have priority until it is zero.
     read_time_debt: Duration,
     /// Queries that run on frozen copies, by the ID of their job.
     frozen_queries: SortedMap<JobId, FrozenQuery>,
     /// The last job ID that was allocated for a query on a frozen copy.
     last_frozen_job: u64,
-    /// A committed entry that is not applied yet. The time for which it has waited is the lag.
+    /// A committed entry that is not applied yet. The time for which it has waited is the *apply lag*.
     pending_index: Option<PendingIndex>,
     /// How far this leader has searched the unapplied entries for session renewals, which need not wait for the state machine.
     pub(super) lookahead: Lookahead,
@@ -178,10 +178,12 @@ impl Executor {
     /// Returns whether the node may apply entries that do not call the state machine: no task changes the state, or needs it at
     /// the current index.
     pub(super) fn may_apply_without_task(&self) -> bool {
-        self.next.is_none() && matches!(self.running_kind(), None | Some(TaskKind::ReadOnly(_)))
+        let needs_current_state = self.next.is_some();
+        let is_idle_or_reading = matches!(self.running_kind(), None | Some(TaskKind::ReadOnly(_)));
+        !needs_current_state && is_idle_or_reading
     }
 
-    /// Chooses between commands and read-only calls, so that each get half of the time if both wait.
+    /// Chooses between commands and read-only calls, so that each kind gets half of the time if both wait.
     ///
     /// A read-only task takes up to `call_count_max` calls from the queue.
     pub(super) fn choose_task(
@@ -292,7 +294,7 @@ impl Executor {
 
     fn unapplied_since(&self, cx: &Context) -> Option<Instant> {
         let pending = self.pending_index?;
-        (pending.index > cx.applied).then_some(pending.applicable_since)
+        if pending.index > cx.applied { Some(pending.applicable_since) } else { None }
     }
 
     /// Returns whether a new command would wait for long: entries have waited for an election timeout, or the running task has
@@ -334,8 +336,8 @@ impl Part for Executor {
 
     /// Reports a slow state machine to the operator and to the leader.
     ///
-    /// The node rejects overdue read-only calls itself after each timeout, because another part must answer those that belong
-    /// to proposals.
+    /// Overdue read-only calls are rejected by the node after each timeout, and not here, because another part must answer
+    /// the calls that belong to proposals.
     fn handle_timeout(&mut self, cx: &mut Context) {
         if let Some(running) = &mut self.running
             && running.next_report_at <= cx.now

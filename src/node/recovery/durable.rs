@@ -1,4 +1,6 @@
 //! The durable state from which a node starts.
+//!
+//! [`marks`] are special entries at the end of the log. They record a planned recovery, or that the node is superseded.
 
 use super::marks;
 use super::replay::replay;
@@ -11,6 +13,9 @@ use crate::node::{StartError, Superseded, WriteBatch};
 use crate::partition::log::Logs;
 use crate::partition::metadata::Metadata;
 use crate::raft::{Entry, HardState, Recovered, Snapshot};
+
+/// ID of a batch that is written while no node runs. It is the only batch, so its ID is the first.
+const OFFLINE_WRITE_ID: u64 = 1;
 
 /// The durable state from which a node starts. The default value represents an empty disk.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -38,8 +43,9 @@ impl Durable {
     #[must_use]
     pub fn founding_record(node: NodeId) -> WriteBatch {
         let initial_voters = formation::VoterSet::new([node].into());
+        // A pledge is an irrevocable promise to bootstrap a cluster with exactly these voters.
         let formation_state = initial_voters.map(formation::FormationState::Pledged);
-        WriteBatch { id: WriteId::new(1), standing: formation_state, ..WriteBatch::default() }
+        WriteBatch { id: WriteId::new(OFFLINE_WRITE_ID), standing: formation_state, ..WriteBatch::default() }
     }
 
     /// Applies a write batch to this state, as a store must.
@@ -100,7 +106,7 @@ impl Durable {
         Some(listing.address.clone())
     }
 
-    /// Returns the addresses of `membership`, skipping those whose address is unknown.
+    /// Returns the address of each member, skipping the members whose address is unknown.
     #[cfg(feature = "config-base")]
     pub(crate) fn addresses_of(
         &self,
@@ -145,7 +151,7 @@ impl Durable {
         let previous_entry = self.entries.iter().nth_back(1).cloned();
         let snapshot = if previous_entry.is_none() { self.snapshot.clone() } else { None };
         Some(WriteBatch {
-            id: WriteId::new(1),
+            id: WriteId::new(OFFLINE_WRITE_ID),
             snapshot,
             entries: previous_entry.into_iter().collect(),
             ..WriteBatch::default()
@@ -156,7 +162,8 @@ impl Durable {
     #[must_use]
     pub fn refers_to_database(&self) -> bool {
         let Some(snapshot) = &self.snapshot else { return false };
-        ClusterState::machine_state_in(&snapshot.state).is_ok_and(crate::application::kv::refers_to_database)
+        let Ok(machine_state) = ClusterState::machine_state_in(&snapshot.state) else { return false };
+        crate::application::kv::refers_to_database(machine_state)
     }
 
     /// Restores the snapshot into a state machine. Returns the last index of the log.
@@ -175,7 +182,8 @@ impl Durable {
     ///
     /// Returns the first inconsistency, which means that the disk has lost or changed synced data.
     pub fn check(&self, node: NodeId) -> Result<(), StartError> {
-        let is_member = self.standing.cluster().is_some();
+        let formation_state = &self.standing;
+        let is_member = formation_state.cluster().is_some();
         if !is_member {
             return Ok(());
         }

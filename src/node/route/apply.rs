@@ -2,7 +2,7 @@
 //!
 //! Some entries serve the [detection of divergence](crate::node::divergence). At a *mark*, all nodes hash a small state inline.
 //! At an *audit*, they hash a large state in a job. The leader then publishes its hash in the log, as a *claim* that the other
-//! nodes compare with their own hashes.
+//! nodes compare with their own hashes. If they differ, the nodes poll each other for a *verdict* on which state is correct.
 
 use bytes::Bytes;
 
@@ -67,6 +67,7 @@ impl Core<'_> {
         effort::spend(ENTRY_EFFORT);
         self.cx.applied = entry.at.index;
         match &entry.content {
+            // A membership change has an empty answer, and is not new to the state machine, which never sees it.
             Content::Change(change) => {
                 self.cx.cluster_state.apply_change(change);
                 Some(Applied::Answered { at: entry.at, answer: Bytes::new(), is_new: false })
@@ -218,7 +219,8 @@ impl Core<'_> {
         match control {
             // The entry activates a version of the state machine, which this binary must support.
             ControlEntry::InForce(active_rules) => {
-                if let Err(mismatch) = state.binary_versions.own.check(&active_rules) {
+                let supported_versions = &state.binary_versions.own;
+                if let Err(mismatch) = supported_versions.check(&active_rules) {
                     self.halt(Halt::OtherRules(mismatch));
                 }
             }
@@ -228,8 +230,9 @@ impl Core<'_> {
                     // Many timers may be due at once and any of them may be slow, so each timer ends its step.
                     cx.exhaust_step_budget();
                 }
-                // A timer may write to the database, like a command of length 0.
-                cx.database.count_command(0);
+                // A timer may write to the database, like an empty command.
+                let command_length = 0;
+                cx.database.count_command(command_length);
                 state.comparison.on_timer_applied(cx);
             }
             ControlEntry::Mark { .. } => self.run_or_schedule(TaskKind::HashState),
@@ -279,8 +282,9 @@ impl Core<'_> {
         let hash_outcome = host.hash_state(state.comparison.hash_options(cx), &mut answers_hash);
         state.comparison.record_encoded_length(mark_index, hash_outcome.length);
         cx.count_work(MARK_WORK_UNITS);
-        let was_skipped = hash_outcome.hash == Ok(None);
-        state.audits.on_mark(!was_skipped);
+        // `Ok(None)` means that the state was not hashed inline. An audit must then hash it.
+        let was_state_hashed = hash_outcome.hash != Ok(None);
+        state.audits.on_mark(was_state_hashed);
         let state_hash = match hash_outcome.hash {
             Ok(Some(state_hash)) => {
                 state.snapshots.record_readable(mark_index);

@@ -1,4 +1,6 @@
 //! Reports the free disk space to the partition replicas and the controller, and changes replication factors.
+//!
+//! The controller asks a node about its disk with a *disk query*, and the node answers with a *disk report*.
 
 use crate::application::access::Sender;
 use crate::base::id::{NodeId, PartitionId, RequestId};
@@ -35,7 +37,7 @@ impl Core<'_> {
         state.repair.take_task(state.replica_host.replicas.as_deref())
     }
 
-    /// Store -> replicas, snapshots and controller: passes on a measurement of the free disk space.
+    /// Passes the store's measurement of the free disk space to the replicas, the snapshots and the controller.
     pub(super) fn handle_space_measured(&mut self, result: &UpkeepResult) {
         let Core { cx, state, .. } = self;
         // A store may decline to measure.
@@ -56,7 +58,7 @@ impl Core<'_> {
         self.answer_disk_query();
     }
 
-    /// Controller -> nodes: sends the disk queries that the controller has queued.
+    /// Sends the disk queries that the controller has queued.
     pub(in crate::node) fn send_disk_queries(&mut self) {
         for (node, query) in self.state.controller_host.take_disk_queries() {
             if node == self.cx.config.id {
@@ -67,6 +69,7 @@ impl Core<'_> {
         }
     }
 
+    /// Handles a disk query if it comes from the Raft leader, which runs the controller.
     pub(super) fn handle_disk_query(&mut self, from: NodeId, query: DiskQuery) {
         if self.cx.leader() == Some(from) {
             self.state.space.handle_query(from, query);
@@ -95,7 +98,7 @@ impl Core<'_> {
         if cx.leader() != Some(cx.config.id) {
             return cx.reject_request(id, cx.not_leader_rejection());
         }
-        // The change is validated against the applied metadata. Pending changes of the voters or the feature level make that stale.
+        // The change is validated against the applied metadata, which is stale while the voters or the feature level change.
         let may_have_stale_metadata =
             !cx.has_applied_voting_decisions() || is_raising_initial_feature_level(cx);
         let is_at_proposal_limit = state.proposals.in_flight() >= cx.config.limits.proposals_max;
@@ -112,7 +115,7 @@ impl Core<'_> {
         if let Err(refusal) = cx.metadata().check_factor_change(change) {
             let is_version_ahead =
                 cx.metadata().topic(change.topic).is_some_and(|topic| topic.version < change.version);
-            // The client may know entries that this leader has yet to apply. It is then told to retry.
+            // The client may know entries that this leader has yet to apply. The reply then tells the client to retry.
             let is_ahead_of_metadata = is_version_ahead || cx.may_create_topic(change.topic);
             let reply = cx.metadata_refusal_reply(refusal, is_ahead_of_metadata);
             return cx.reply(id, reply);

@@ -148,8 +148,9 @@ pub(crate) fn place(
     Ok(table.changes())
 }
 
-/// Returns the changes that restore the replication factor of each partition and spread it over the racks. They do not
-/// balance the nodes. `admit` can veto each copy of a partition to a node.
+/// Returns the changes that restore the replication factor of each partition and spread its replicas over the racks.
+///
+/// They do not balance the nodes. `admit` can veto each copy of a partition to a node.
 pub(crate) fn repair(
     nodes: &[PlanNode],
     placements: &[Placement],
@@ -167,14 +168,15 @@ pub(crate) fn repair(
 /// The result of [`balance_replicas`].
 struct ReplicaBalance {
     quotas: quota::Quotas,
-    /// Lower bound on the moves.
     moves_bound: u64,
+    /// Whether the number of moves is proven to be minimal.
     proof: Proof,
 }
 
 /// Runs steps 2 to 5 of the algorithm in the module documentation.
 fn balance_replicas(table: &mut PlacementTable<'_>) -> ReplicaBalance {
     let mut quotas = quota::for_replicas(table);
+    // The moves that are needed to fill the vacancies and to meet the quotas.
     let initial_outstanding_moves = certificate::outstanding_moves(table, &quotas);
     let without_direct_move = fill::move_directly(table, &mut quotas);
     chain::place_by_chains(table, &mut quotas, without_direct_move);

@@ -156,7 +156,7 @@ impl BatchPositions {
         self.memory_bytes
     }
 
-    /// Returns whether a batch was [added](BatchPositions::add_batch).
+    /// Returns whether a batch was [added](BatchPositions::add_batch), which is the only way in which the trailer grows.
     pub(super) fn has_batches(&self) -> bool {
         self.trailer_bytes_max > 0
     }
@@ -166,7 +166,7 @@ impl BatchPositions {
         self.trailer_bytes_max + batch_count * (BLOCK_TRAILER_OVERHEAD_BYTES_MAX + PACKED_POSITION_BYTES_MAX)
     }
 
-    /// Iterates over the partitions in ascending order, each with its encoded blocks.
+    /// Iterates over the partitions in ascending order, each with its *section* of the trailer: its encoded blocks.
     pub(super) fn encode_sections(&self) -> impl Iterator<Item = (PartitionId, Vec<u8>)> {
         self.blocks.iter().map(|(partition, blocks)| (*partition, codec::encode(blocks)))
     }
@@ -222,7 +222,7 @@ impl BatchPositions {
 }
 
 impl Block {
-    /// Returns the batches that have records from `from` up to `end`. The last one is cut at `end`.
+    /// Returns the batches that have records at the offsets `from..end`. The last one is truncated at `end`.
     fn unpack(&self, segment: u64, from: Offset, end: Offset) -> Vec<Entry<PayloadLocation>> {
         let mut next_offset = self.first;
         let mut rest = &self.encoded[..];

@@ -23,7 +23,7 @@ pub(super) const NO_GROWTH: usize = 0;
 #[derive(Clone, Default, Deserialize, PartialEq, Serialize)]
 pub(super) struct Tables {
     pub(super) rows: Rows,
-    /// The library's own records, by their numbers.
+    /// The records that the library keeps beside the application's rows, by record number.
     pub(super) journal: SortedMap<u64, Bytes>,
     /// Unused bytes in the file of the database.
     pub(super) padding_bytes: usize,
@@ -65,7 +65,7 @@ pub(super) struct DiskState {
     pub(super) is_unreadable: bool,
     /// Whether the next write to a file is corrupted.
     pub(super) corrupts_next_write: bool,
-    /// Whether the database stays as it is when it should install a file.
+    /// Whether installing a copy has no effect on the database.
     pub(super) ignores_installs: bool,
     /// A callback that runs in the middle of the next read of the database. It simulates what other threads do meanwhile.
     pub(super) on_read: Option<Box<dyn FnOnce() + Send>>,
@@ -191,6 +191,7 @@ impl Folder for Disk {
         Ok(())
     }
 
+    /// Does nothing, because creations, renames and removals are durable at once.
     fn sync(&self) -> io::Result<()> {
         Ok(())
     }
@@ -241,6 +242,7 @@ impl FileBytes for OpenFile {
         let is_corrupted = core::mem::take(&mut state.corrupts_next_write);
         let content = &mut state.file_mut(&self.name)?.bytes;
         let start = to_usize(offset);
+        // Writes are sequential, so the file ends with this one.
         content.resize(start, 0);
         content.extend_from_slice(bytes);
         let first_written_byte = &mut content[start];

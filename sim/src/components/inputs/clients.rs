@@ -26,7 +26,7 @@ const RECORD_COUNT: u64 = 3;
 const GROUP: &str = "team/readers";
 /// Number of the simulated host from which the operator connects.
 const OPERATOR_HOST: u8 = 1;
-/// Number of the certificate authority that has issued the credentials of the cluster.
+/// Index of the certificate authority that has issued the credentials of the cluster.
 const ISSUER: usize = 0;
 /// The nodes of the cluster have the IDs from 1 to this.
 const NODE_COUNT: u64 = 3;
@@ -58,6 +58,7 @@ pub(super) fn check(rng: &mut Stream, _marks: &mut MarkCounts) {
             matches!(watch_error, Some(ClientError::Refused(_))),
             "a watch beyond the log: {watch_error:?}"
         );
+        // The answer to a query of another state machine cannot be decoded.
         let any_ledger_query = Query::Deposited(0);
         let foreign_query_result = client.typed::<ForeignMachine>().query(&any_ledger_query).await;
         assert!(
@@ -125,7 +126,8 @@ async fn consume_in_group(rng: &mut Stream, partition_manager: &Arc<PartitionMan
         let commit_result = consumer.commit_with(transaction).await;
         assert_eq!(commit_result.is_ok(), is_valid);
         if let Ok(transacted) = commit_result {
-            assert!(!transacted.is_met);
+            let are_conditions_met = transacted.is_met;
+            assert!(!are_conditions_met);
         }
         if rng.chance(1, 2) {
             consumer.commit().await.expect("a position is committed");
@@ -160,16 +162,18 @@ async fn check_deletion_after_resume(rng: &mut Stream, partition_manager: &Arc<P
 async fn check_access_changes(rng: &mut Stream, operator: &Client, client: &Client) {
     // A client can renew its certificate only with one of the same name.
     let name = *pick(rng, &["client", "a.client", "operator"]);
-    let new_credentials =
-        credentials(Holder { principal: name.parse().expect("a principal"), certificate: 1 }, ISSUER);
+    let second_certificate = 1;
+    let holder = Holder { principal: name.parse().expect("a principal"), certificate: second_certificate };
+    let new_credentials = credentials(holder, ISSUER);
     assert_eq!(
         client.certificate_reloader().renew(&new_credentials).is_ok(),
         name == "client",
         "a renewal as {name}"
     );
 
-    // The certificate of a member cannot be revoked. The last of these IDs belongs to no member.
-    let node = node_id(rng.between(1, NODE_COUNT + 2));
+    // The certificate of a cluster member cannot be revoked.
+    let non_member_id = NODE_COUNT + 1;
+    let node = node_id(rng.between(1, non_member_id + 1));
     let certificate = credentials(Caller::Node(node), ISSUER).sender().certificate.expect("it has an ID");
     let revoke_result = operator.revoke(Revocation::Certificate(certificate)).await;
     let is_protected = matches!(revoke_result, Err(AccessError::Refused(PolicyError::Member(_))));

@@ -70,8 +70,8 @@ impl Group {
         let message = Message { to: member.id, term: Term::new(soft_state.term.value() + term_jump), body };
         let is_non_member = !member.raft.membership().contains(from);
         let is_invalid = if is_far_ahead {
-            // Such a message raises the receiver's term if it comes from a member, or is a heartbeat of a possible leader.
-            // Any other must have no effect.
+            // A message far ahead raises the receiver's term if it comes from a member, or is a heartbeat of a possible
+            // leader. Any other message must have no effect.
             is_non_member && !matches!(message.body, Body::Heartbeat { .. })
         } else {
             from == member.id || is_impossible(&message, member)
@@ -92,10 +92,11 @@ impl Group {
     fn random_body(&mut self, member_index: usize) -> Body {
         let position = self.random_position(member_index);
         let commit_position = self.random_position(member_index);
-        let ballot = Ballot { last: position, commit: commit_position, transfer: self.rng.chance(1, 2) };
+        let is_leadership_transfer = self.rng.chance(1, 2);
+        let ballot = Ballot { last: position, commit: commit_position, transfer: is_leadership_transfer };
         let verdict = Verdict { granted: self.rng.chance(1, 2), commit: commit_position };
-        let context =
-            Bytes::from(vec![0; *pick(&mut self.rng, &[0, MALFORMED_CONTEXT_BYTES, VALID_CONTEXT_BYTES])]);
+        let context_bytes = *pick(&mut self.rng, &[0, MALFORMED_CONTEXT_BYTES, VALID_CONTEXT_BYTES]);
+        let context = Bytes::from(vec![0; context_bytes]);
         let commit = commit_position.index;
         match self.draw_below(13) {
             0 => Body::AppendAccepted { index: position.index, commit },
@@ -185,12 +186,14 @@ impl Group {
                 *position = self.position_near(*position);
             }
         }
-        let fits_hard_state =
-            |last: Position| disk.hard_state.commit <= last.index && last.term <= disk.hard_state.term;
-        let has_valid_log = disk.snapshot.at.index.value() <= INDEX_AND_TERM_MAX
-            && last_position(disk.snapshot.at, &disk.entries).is_some_and(fits_hard_state);
+        let has_valid_snapshot_index = disk.snapshot.at.index.value() <= INDEX_AND_TERM_MAX;
+        let has_valid_log = match last_position(disk.snapshot.at, &disk.entries) {
+            Some(last) => disk.hard_state.commit <= last.index && last.term <= disk.hard_state.term,
+            None => false,
+        };
         let is_or_was_member = disk.snapshot.membership.has_known(id);
-        let is_valid = is_membership_consistent && has_valid_log && is_or_was_member;
+        let is_valid =
+            is_membership_consistent && has_valid_snapshot_index && has_valid_log && is_or_was_member;
         assert_eq!(disk.clone().check(id).is_ok(), is_valid, "recovery from {disk:?}");
         if is_valid {
             let boot_number = 1;
@@ -201,7 +204,7 @@ impl Group {
     }
 }
 
-/// Returns whether a message, whose term is not outdated, contradicts itself or the state of its receiver.
+/// Returns whether a message contradicts itself or the state of its receiver. Its term must be at least the receiver's.
 fn is_impossible(message: &Message, receiver: &Member) -> bool {
     // Only the position before the first entry has the index 0 or the term 0, and it has both.
     let is_malformed = |position: &Position| (position.index.value() == 0) != (position.term.value() == 0);

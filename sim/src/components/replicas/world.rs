@@ -1,4 +1,6 @@
 //! The simulated cluster: the metadata, the nodes, and the messages in flight.
+//!
+//! A [`View`] is what a replica sees of one version of the metadata.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -50,7 +52,7 @@ pub(super) enum Packet {
     },
     /// A leader's proposal to change the ISR.
     Alter(Alteration),
-    /// The rejection of such a proposal.
+    /// The rejection of an `Alter`, with the epochs of that proposal.
     Refused {
         to: usize,
         leader_epoch: LeaderEpoch,
@@ -95,7 +97,7 @@ pub(super) struct World {
     /// Index of the last metadata command.
     metadata_index: LogIndex,
     pub(super) partition_id: PartitionId,
-    /// The history of the metadata, oldest first: what a replica would see after each command that changed it.
+    /// The view after each command that changed the metadata, oldest first.
     pub(super) views: Vec<Shared<View>>,
     /// The nodes in the order of their IDs. A `host_index` is a position in this list.
     pub(super) hosts: Vec<Shared<Host>>,
@@ -322,7 +324,7 @@ impl World {
             let host = &mut *self.hosts[host_index];
             match effect {
                 Effect::Append(batch) => {
-                    // An append also adds its end offset to the trace.
+                    // The shift keeps the end offset apart from the host index in the trace.
                     self.trace ^= batch.end().value() << 8;
                     host.log.append(&batch);
                     host.is_dirty = true;
@@ -393,6 +395,7 @@ impl World {
         }
         self.fence(host_index, FenceReason::Restarted);
         let previous_epoch = self.metadata.node(node).map(|node_metadata| node_metadata.epoch);
+        // The registration is accepted only if `known` is the node's current epoch.
         let registration = Registration {
             known: previous_epoch,
             ..Registration::new(
@@ -415,8 +418,8 @@ impl World {
     pub(super) fn fence(&mut self, host_index: usize, reason: FenceReason) {
         let node = self.hosts[host_index].node;
         let Some(node_metadata) = self.metadata.node(node) else { return };
-        let command =
-            Command::FenceNode { node, epoch: node_metadata.epoch, seen: node_metadata.changed, reason };
+        let record_version = node_metadata.changed;
+        let command = Command::FenceNode { node, epoch: node_metadata.epoch, seen: record_version, reason };
         let _ = self.commit_metadata(command);
     }
 
@@ -426,10 +429,11 @@ impl World {
         let node_epoch = self.hosts[host_index].node_epoch;
         let Some(node_metadata) = self.metadata.node(node) else { return };
         if node_epoch == Some(node_metadata.epoch) && node_metadata.state == NodeState::Fenced {
+            let record_version = node_metadata.changed;
             let command = Command::UnfenceNode {
                 node,
                 epoch: node_metadata.epoch,
-                seen: node_metadata.changed,
+                seen: record_version,
                 applied: self.metadata_index,
             };
             let _ = self.commit_metadata(command);
@@ -498,6 +502,8 @@ impl World {
 
     /// Mixes a value into the trace, with a multiplicative hash.
     fn mix_into_trace(&mut self, value: u64) {
-        self.trace = (self.trace ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
+        const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
+        const ROTATION_BITS: u32 = 29;
+        self.trace = (self.trace ^ value).wrapping_mul(GOLDEN_RATIO).rotate_left(ROTATION_BITS);
     }
 }

@@ -43,7 +43,7 @@ pub struct FingerprintHasher {
 }
 
 impl FingerprintHasher {
-    /// The fractional bits of the square root of 2. It keeps the product from being zero if the hash and the word are.
+    /// The fractional bits of the square root of 2. It keeps the product from being zero if `hash ^ word` is zero.
     const OFFSET: u64 = 0x6a09_e667_f3bc_c908;
     /// The fractional bits of the golden ratio.
     const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -135,6 +135,7 @@ impl<W: SmallWorld> Frame<W> {
 pub fn explore<W: SmallWorld>(initial_world: &W, states_max: u64) -> Explored<W::Event> {
     let mut visited = BTreeSet::from([initial_world.fingerprint()]);
     let mut explored = Explored { states: 1, steps: 0, is_all: false, violation: None };
+    // The events that lead from the initial state to the top of the stack.
     let mut path: Vec<W::Event> = Vec::new();
     let mut stack = vec![Frame::new(initial_world.clone())];
     while let Some(frame) = stack.last_mut() {

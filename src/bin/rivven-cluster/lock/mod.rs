@@ -7,6 +7,8 @@
 //!
 //! The lease reports its loss a tenth of its TTL before the cluster can expire it. The command gets half of that time
 //! between SIGTERM and SIGKILL. The other half is a margin for late signals and clock drift.
+//!
+//! The command runs under a *guard process*, which is unrelated to the [`LockGuard`] that represents the held lock.
 
 mod command;
 mod guard;
@@ -38,6 +40,8 @@ use crate::signals::Signals;
 use crate::values::duration;
 use crate::waiting::{with_quorum_advice, with_wait_notice};
 
+/// Exit code if a leader without a command resigns after a signal.
+const EXIT_RESIGNED: u8 = 0;
 /// Exit code if the lock was not free in time.
 const EXIT_NOT_FREE: u8 = 123;
 /// Exit code if the lease was lost.
@@ -287,7 +291,7 @@ async fn run_under_lock(
     let command_exit_code = if command.is_empty() {
         // Without a command, a signal is the regular way to end the leadership.
         tokio::select! {
-            _ = signals.next() => Some(0),
+            _ = signals.next() => Some(EXIT_RESIGNED),
             () = held_lock.lost() => None,
         }
     } else {
@@ -359,7 +363,9 @@ struct LockWaiter<'a> {
 }
 
 impl LockWaiter<'_> {
-    /// Waits until the lock is held. An outage is an error only before the first lease has been granted.
+    /// Waits until the lock is held, a signal arrives or the deadline passes.
+    ///
+    /// An outage is an error only before the first lease has been granted.
     async fn wait(&self, deadline: Option<Instant>, signals: &mut Signals) -> Result<WaitOutcome, Failure> {
         let mut has_connected = false;
         let mut is_outage_reported = false;
@@ -515,8 +521,9 @@ async fn wait_for_lease_loss(lease: &Lease, ttl: Duration) -> Instant {
         // The cluster has ended the lease early, so another process may already hold the lock.
         return lost_at;
     }
-    // The cluster can expire the lease `ttl / 10` after `valid_until`. The command gets half of that time.
-    let grace_period = (ttl / 20).min(GRACE_PERIOD_MAX);
+    // The cluster can expire the lease this long after `valid_until`.
+    let expiry_margin = ttl / 10;
+    let grace_period = (expiry_margin / 2).min(GRACE_PERIOD_MAX);
     valid_until + grace_period
 }
 

@@ -1,4 +1,4 @@
-//! The cost of work in the pure world, and the *backlog*: filler commands that cause much work in a few runs.
+//! The cost of work in the pure world, and the *backlog*: filler commands that some runs propose to cause much work.
 //!
 //! Code takes no simulated time. A node that is busy for a second would therefore send its heartbeats as if nothing
 //! had happened. To prevent that, the work of each step is counted ([`effort`]), and the node handles no other event
@@ -36,9 +36,10 @@ const FIRST_BACKLOG_REQUEST_ID: u64 = 1 << 59;
 const NONEXISTENT_TOPIC_ID: u64 = u64::MAX;
 
 impl<A: Application> World<A> {
-    /// Keeps a node busy for as long as the work of its last step takes.
+    /// Keeps a node busy for as long as the work of its last step takes, and perhaps for a stall.
     pub(super) fn charge_effort(&mut self, node: u64, effort_units: u64) {
-        self.checkers.check_effort(self.roster.id(node), effort_units);
+        let node_id = self.roster.id(node);
+        self.checkers.check_effort(node_id, effort_units);
         let unit_nanos = saturating_u64(effort::UNIT.as_nanos());
         let work_time = effort_units.saturating_mul(unit_nanos);
         let mut busy_time = if work_time >= BUSY_TIME_MIN { work_time } else { 0 };
@@ -50,9 +51,10 @@ impl<A: Application> World<A> {
         // During the faults, a follower with entries to apply always stalls, and for up to twice as long. This lets
         // other inputs overtake those entries.
         let indexes = self.host(node).process.as_ref().and_then(Process::indexes);
-        let has_unapplied_entries =
-            indexes.is_some_and(|indexes| indexes.applied < indexes.commit.min(indexes.persisted));
-        let is_fault_phase = self.now < self.scenario.shape.faults_until * MILLISECOND;
+        let has_unapplied_entries = indexes
+            .is_some_and(|indexes| indexes.applied < indexes.commit && indexes.applied < indexes.persisted);
+        let faults_end_at = self.scenario.shape.faults_until * MILLISECOND;
+        let is_fault_phase = self.now < faults_end_at;
         if are_stalls_enabled && is_fault_phase && has_unapplied_entries && !self.is_active_leader(node) {
             busy_time += self.choices.draw_below(Draw::Stall, node, 2 * stall_time_max);
         }
@@ -104,7 +106,8 @@ impl<A: Application> World<A> {
     /// Sends the leader hundreds of commands that change nothing. A follower that is away for a moment then lacks
     /// thousands of entries.
     pub(super) fn propose_backlog(&mut self) {
-        if self.proposed_backlog_count >= self.scenario.shape.backlog {
+        let backlog_command_count = self.scenario.shape.backlog;
+        if self.proposed_backlog_count >= backlog_command_count {
             return;
         }
         self.queue.push(self.now + BURST_INTERVAL, Event::ProposeBacklog);

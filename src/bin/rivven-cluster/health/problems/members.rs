@@ -14,6 +14,7 @@ use crate::plural::counted;
 /// Time for which a committed entry may wait for the state machine without a note.
 const APPLY_LAG_MAX: Duration = Duration::from_secs(5);
 
+/// Adds the problems of `member` to `findings`.
 pub fn examine(
     cluster_health: &ClusterHealth,
     member: &MemberHealth,
@@ -43,10 +44,14 @@ pub fn examine(
     }
     member_findings
         .extend(member.problems.iter().filter_map(|problem| explain_reported_problem(node, problem)));
-    member_findings.extend(explain_not_ready(cluster_health, member, &member_findings));
+    if let Some(finding) = explain_not_ready(cluster_health, member, &member_findings) {
+        member_findings.push(finding);
+    }
     for mut finding in member_findings {
         // A finding is about this member, unless it names a peer.
-        finding.node.get_or_insert(node);
+        if finding.node.is_none() {
+            finding.node = Some(node);
+        }
         findings.push(finding);
     }
 }
@@ -55,6 +60,7 @@ pub fn examine(
 fn explain_no_answer(cluster_health: &ClusterHealth, member: &MemberHealth, survey: &Survey) -> Finding {
     let node = member.node;
     let address = member.address.as_ref().map_or("an unknown address", PeerName::as_str);
+    // In the reason, "its certificate" is the member's, and "our certificate" is the one with which this command connects.
     let reason = no_answer_reason(member);
     if reason.contains("its certificate has expired") {
         let message = format!(
