@@ -96,9 +96,9 @@ impl Flight {
                 break;
             }
             while !batch.is_empty() {
-                let (step, step_bytes) = codec::decode_prefix(batch).map_err(malformed)?;
+                let (step, step_length) = codec::decode_prefix(batch).map_err(malformed)?;
                 flight.steps.push(step);
-                batch = &batch[step_bytes..];
+                batch = &batch[step_length..];
             }
         }
         if rest.is_empty() { Ok(flight) } else { Err(FlightError::Damaged) }

@@ -118,8 +118,8 @@ impl Swim {
 
     /// Returns a random member that died recently in half of the calls, because such a member is more likely to be back.
     fn choose_recently_dead_member(&mut self) -> Option<Target> {
-        let window = self.config.timing.recently_dead.saturating_mul(RECENTLY_DEAD_FACTOR);
-        let recently_dead_count = self.tombstones.recently_dead_count(self.now, window);
+        let recency_window = self.config.timing.recently_dead.saturating_mul(RECENTLY_DEAD_FACTOR);
+        let recently_dead_count = self.tombstones.recently_dead_count(self.now, recency_window);
         if recently_dead_count == 0 || !self.rngs.heal.chance(1, 2) {
             return None;
         }

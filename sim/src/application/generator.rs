@@ -412,12 +412,12 @@ impl FaultGenerator {
         let voter_count = targets.voter_count();
         let active_faults =
             self.recent_windows.iter().filter(|recent| recent.ends > now).map(|recent| &recent.fault);
-        let mut victims = Vec::from_iter(active_faults.chain([fault]).flat_map(Fault::victims));
-        victims.retain(|host| *host <= voter_count);
-        victims.sort_unstable();
-        victims.dedup();
+        let mut hit_voters = Vec::from_iter(active_faults.chain([fault]).flat_map(Fault::victims));
+        hit_voters.retain(|host| *host <= voter_count);
+        hit_voters.sort_unstable();
+        hit_voters.dedup();
         let spares_voters = fault.victims().iter().all(|host| *host > voter_count);
-        let hits_minority = 2 * to_u64(victims.len()) < voter_count;
+        let hits_minority = 2 * to_u64(hit_voters.len()) < voter_count;
         voter_count < 3 || spares_voters || hits_minority
     }
 }

@@ -132,11 +132,11 @@ impl Core<'_> {
         if let raft::Output::Persist(persist) = &output {
             self.track_policy_changes(persist);
         }
-        let Core { cx, state, .. } = self;
+        let Core { cx, state: parts, .. } = self;
         match output {
             raft::Output::Persist(persist) => {
-                state.time_keeper.on_persist(cx, &persist);
-                state.snapshots.on_persist(&persist);
+                parts.time_keeper.on_persist(cx, &persist);
+                parts.snapshots.on_persist(&persist);
                 // The gate returns the number of the `Ready` if Raft need not wait for a write.
                 if let Some(ready_number) = cx.gate.persist(persist) {
                     cx.handle_raft(raft::Input::Persisted(ready_number));
@@ -158,16 +158,16 @@ impl Core<'_> {
                 cx.send_when_durable(to, PeerMessage::Raft(message), awaited_ready);
             }
             raft::Output::SendSnapshot { to } => {
-                let is_sending = state.transfers.try_send_snapshot(cx, to);
+                let is_sending = parts.transfers.try_send_snapshot(cx, to);
                 if !is_sending {
                     self.force_snapshot();
                 }
             }
             raft::Output::Commit(entries) => self.apply_committed(entries),
             raft::Output::Appended { first: first_index, ids } => {
-                state.proposals.on_appended(cx, first_index, ids)
+                parts.proposals.on_appended(cx, first_index, ids)
             }
-            raft::Output::Declined { ids, reason } => state.proposals.decline(cx, &ids, reason),
+            raft::Output::Declined { ids, reason } => parts.proposals.decline(cx, &ids, reason),
             raft::Output::ReadAt { round, index } => self.end_read_round(round, Some(index)),
             raft::Output::ReadLost { round } => self.end_read_round(round, None),
             raft::Output::Standing(soft_state) => self.on_soft_state_change(soft_state),
@@ -207,9 +207,9 @@ impl Core<'_> {
         }
     }
 
-    /// Raft or the leader -> reads: ends a round, and begins the next one. `index` is the read index, or `None` if the round failed.
-    fn end_read_round(&mut self, round: u64, index: Option<LogIndex>) {
-        let was_current_round = self.state.reads.end_round(&mut self.cx, round, index);
+    /// Raft or the leader -> reads: ends a round, and begins the next one. `read_index` is the read index, or `None` if the round failed.
+    fn end_read_round(&mut self, round: u64, read_index: Option<LogIndex>) {
+        let was_current_round = self.state.reads.end_round(&mut self.cx, round, read_index);
         if was_current_round {
             self.begin_read_round();
         }
@@ -307,14 +307,14 @@ impl Core<'_> {
 
     /// Routes a peer's message, unless the sender belongs to another cluster, lacks the privilege, or runs another state machine.
     pub(super) fn handle_message(&mut self, from: NodeId, lineage: Option<Lineage>, message: PeerMessage) {
-        let Core { cx, state, .. } = self;
-        let sender_cluster = state.lineages.sender_cluster(cx, from, lineage, &message);
+        let Core { cx, state: parts, .. } = self;
+        let sender_cluster = parts.lineages.sender_cluster(cx, from, lineage, &message);
         let is_from_other_cluster = match sender_cluster {
             SenderCluster::Foreign if !accepts_from_other_lineage(cx, &message) => true,
             // A node of another cluster may have the same ID. That must not block the messages of this member.
             SenderCluster::Own if cx.is_member(from) => false,
             SenderCluster::Own | SenderCluster::Foreign | SenderCluster::Unknown => {
-                state.other_clusters.must_drop_as_other_cluster(cx, from, &message)
+                parts.other_clusters.must_drop_as_other_cluster(cx, from, &message)
             }
         };
         if is_from_other_cluster {
@@ -329,18 +329,18 @@ impl Core<'_> {
             }
             return;
         }
-        if state.binary_versions.must_drop_as_mismatched(cx, from, &message) {
+        if parts.binary_versions.must_drop_as_mismatched(cx, from, &message) {
             return;
         }
         if sender_cluster != SenderCluster::Foreign {
-            state.diagnosis.record_message(from);
+            parts.diagnosis.record_message(from);
         }
         self.route_message(from, message);
     }
 
     /// Passes an accepted message to its handler. [`PeerMessage`] describes each variant.
     fn route_message(&mut self, from: NodeId, message: PeerMessage) {
-        let Core { cx, state, .. } = self;
+        let Core { cx, state: parts, .. } = self;
         match message {
             PeerMessage::Formation(message) => self.handle_formation_message(from, message),
             PeerMessage::Raft(_) | PeerMessage::Announce { .. } if cx.is_revoked_non_member(from) => {
@@ -355,9 +355,9 @@ impl Core<'_> {
             }
             PeerMessage::Beat(heartbeat) => self.handle_heartbeat(from, *heartbeat),
             PeerMessage::DiskQuery(query) => self.handle_disk_query(from, query),
-            PeerMessage::DiskReport(report) => state.controller_host.handle_disk_report(cx, from, report),
+            PeerMessage::DiskReport(report) => parts.controller_host.handle_disk_report(cx, from, report),
             PeerMessage::Alterations(isr_changes) => {
-                state.controller_host.handle_alterations(cx, from, isr_changes)
+                parts.controller_host.handle_alterations(cx, from, isr_changes)
             }
             PeerMessage::Replicas(_) | PeerMessage::Repair(_) if cx.is_disk_stalled() => {
                 cx.stats.stalled += 1
@@ -365,17 +365,17 @@ impl Core<'_> {
             PeerMessage::Replicas(message) => self.route_replica_message(from, message),
             PeerMessage::Repair(message) => self.handle_repair_message(from, message),
             PeerMessage::Meet { address: gossip_address } => {
-                state.diagnosis.on_gossip_invitation(cx, from, gossip_address);
-                state.gossip.handle(cx, swim::Input::Met { id: from, address: gossip_address });
+                parts.diagnosis.on_gossip_invitation(cx, from, gossip_address);
+                parts.gossip.handle(cx, swim::Input::Met { id: from, address: gossip_address });
             }
             PeerMessage::Dismissed { node } if node == cx.config.id => {
-                state.join.handle_removal_notice(cx, from)
+                parts.join.handle_removal_notice(cx, from)
             }
             // The message is meant for another node or disk, or comes from a later release.
             PeerMessage::Notice { .. } | PeerMessage::Dismissed { .. } | PeerMessage::Unknown => {}
             PeerMessage::Greeting(greeting) => self.handle_greeting(from, &greeting),
-            PeerMessage::Sighting(sighting) => state.sightings.handle_report(cx, from, *sighting),
-            PeerMessage::Superseded(later_lineage) => state.sightings.on_peer_halted(cx, from, later_lineage),
+            PeerMessage::Sighting(sighting) => parts.sightings.handle_report(cx, from, *sighting),
+            PeerMessage::Superseded(later_lineage) => parts.sightings.on_peer_halted(cx, from, later_lineage),
             PeerMessage::Forward { call, term, proposal } => {
                 self.handle_forward(from, call, term, Submitted { sender: None, proposal });
             }
@@ -384,48 +384,48 @@ impl Core<'_> {
                     self.handle_forward(from, call, term, submitted);
                 }
             }
-            PeerMessage::Forwarded { call, reply } => state.forwards.handle_reply(cx, from, call, *reply),
+            PeerMessage::Forwarded { call, reply } => parts.forwards.handle_reply(cx, from, call, *reply),
             PeerMessage::Snapshot(message) => self.handle_snapshot_message(from, message),
             PeerMessage::StateTransfer(message) => self.handle_state_message(from, message),
-            PeerMessage::ReadIndex(call) => state.reads.queue_for_peer(cx, from, call),
+            PeerMessage::ReadIndex(call) => parts.reads.queue_for_peer(cx, from, call),
             PeerMessage::ReadIndexAt { call, index } => self.handle_read_index(from, call, index),
             PeerMessage::Probe(probe) => respond_to_probe(cx, from, probe),
             PeerMessage::ProbeResponse { probe, commit } => {
-                state.leadership.reach.record_response(cx, from);
-                state.readiness.handle_probe_response(cx, from, probe, commit);
+                parts.leadership.reach.record_response(cx, from);
+                parts.readiness.handle_probe_response(cx, from, probe, commit);
             }
             PeerMessage::Introduction(introduction) => {
-                state.binary_versions.handle_introduction(cx, from, introduction)
+                parts.binary_versions.handle_introduction(cx, from, introduction)
             }
             PeerMessage::Behind => cx.record_behind(from),
             PeerMessage::Fitness(fitness) => cx.record_fitness(from, fitness),
             PeerMessage::CommandLimit(limit) => cx.record_command_limit(from, limit),
-            PeerMessage::Unreached(members) => state.leadership.reach.record_report(cx, from, members),
+            PeerMessage::Unreached(members) => parts.leadership.reach.record_report(cx, from, members),
             PeerMessage::HashPoll(poll) => self.handle_hash_poll(from, poll),
             PeerMessage::OlderCluster { node, is_final } => {
-                state.other_clusters.handle_verdict(cx, from, node, is_final)
+                parts.other_clusters.handle_verdict(cx, from, node, is_final)
             }
-            PeerMessage::ClusterAge { time, .. } => state.other_clusters.handle_cluster_age(cx, from, time),
-            PeerMessage::EqualAges => state.other_clusters.handle_equal_ages(cx, from),
+            PeerMessage::ClusterAge { time, .. } => parts.other_clusters.handle_cluster_age(cx, from, time),
+            PeerMessage::EqualAges => parts.other_clusters.handle_equal_ages(cx, from),
         }
     }
 
     /// Handles the leader's response to a request for a read index, unless an earlier process of this node has sent the request.
-    fn handle_read_index(&mut self, from: NodeId, call: CallId, index: Option<LogIndex>) {
+    fn handle_read_index(&mut self, from: NodeId, call: CallId, read_index: Option<LogIndex>) {
         let is_own_call = call == self.cx.call_id(call.number);
         if is_own_call && self.cx.leader() == Some(from) {
             let round = call.number;
-            self.end_read_round(round, index);
+            self.end_read_round(round, read_index);
         }
     }
 
     /// Handles the response to this node's request to join. `NotTakenIn` means that the leader refuses to admit it.
     fn handle_notice(&mut self, from: NodeId, notice: Notice) {
-        let Core { cx, state, .. } = self;
+        let Core { cx, state: parts, .. } = self;
         if matches!(notice, Notice::Refused(formation::Refusal::NotTakenIn { .. })) {
-            state.other_clusters.on_refused_by_leader(cx, from);
+            parts.other_clusters.on_refused_by_leader(cx, from);
         }
-        state.join.handle_notice(cx, from, notice);
+        parts.join.handle_notice(cx, from, notice);
     }
 
     fn route_replica_message(&mut self, from: NodeId, message: ReplicaMessage) {

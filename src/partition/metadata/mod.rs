@@ -455,22 +455,22 @@ impl Metadata {
         self.node(node).is_some_and(|record| record.state == NodeState::Active)
     }
 
-    fn set_feature_level(&mut self, from: u16, to: u16) -> Result<Outcome, Refusal> {
+    fn set_feature_level(&mut self, expected_level: u16, new_level: u16) -> Result<Outcome, Refusal> {
         let current = self.state.feature_level;
-        if current == to {
+        if current == new_level {
             return Ok(Outcome::Same);
         }
-        if current != from || to < current {
+        if current != expected_level || new_level < current {
             return Err(Refusal::FeatureLevel { current });
         }
         if self.state.nodes.is_empty() {
             return Err(Refusal::NoNodes);
         }
-        let outdated_node = self.nodes().find(|(_, record)| record.features < to);
+        let outdated_node = self.nodes().find(|(_, record)| record.features < new_level);
         if let Some((node, record)) = outdated_node {
-            return Err(Refusal::NodeLacksFeatures { node, features: record.features, level: to });
+            return Err(Refusal::NodeLacksFeatures { node, features: record.features, level: new_level });
         }
-        self.state.feature_level = to;
+        self.state.feature_level = new_level;
         self.deltas.push(Delta::FeatureLevel);
         Ok(Outcome::Changed)
     }

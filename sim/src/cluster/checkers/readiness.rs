@@ -130,13 +130,13 @@ fn readiness_violation(node: NodeId, reason: &str) -> Verdict {
     broken(Rule::Readiness, format!("node {node} is ready, although {reason}"))
 }
 
-/// Describes the first partition that has a replica on `node` and satisfies `predicate`.
+/// Describes the first partition that has a replica on `replica_node` and satisfies `predicate`.
 fn describe_matching_partition(
     metadata: &Metadata,
-    node: NodeId,
+    replica_node: NodeId,
     predicate: impl Fn(&Partition) -> bool,
 ) -> Option<String> {
-    for id in metadata.partitions_of(node) {
+    for id in metadata.partitions_of(replica_node) {
         if let Some(partition) = metadata.partition(id)
             && predicate(partition)
         {

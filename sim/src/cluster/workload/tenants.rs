@@ -299,8 +299,8 @@ impl Tenant {
     /// Sends the leader of a random partition a request that changes nothing: a metadata command, a write, a deletion or a read.
     async fn send_topic_request(&self) -> Option<Reply> {
         let (_, metadata) = self.unrestricted_client.metadata().await.ok()?;
-        let (partition, partition_record) = self.actor.pick(metadata.all_partitions())?;
-        let address = &metadata.node(partition_record.leader?)?.address;
+        let (partition, partition_state) = self.actor.pick(metadata.all_partitions())?;
+        let address = &metadata.node(partition_state.leader?)?.address;
         // A `Question` is a request about a partition, and `Ask` carries a single one.
         let single_request =
             |partition_request| Request::Ask { partition, epoch: None, ask: partition_request };
@@ -340,7 +340,7 @@ impl Tenant {
         let needs_exchange = matches!(question, Question::Delete(_));
         let request = if self.actor.has_access_control() && (self.actor.one_in(2) || needs_exchange) {
             let nonce = self.actor.below(u64::MAX);
-            Request::exchange_of(nonce, partition, partition_record.leader_epoch, question)
+            Request::exchange_of(nonce, partition, partition_state.leader_epoch, question)
         } else {
             single_request(question.plain())
         };

@@ -110,8 +110,8 @@ fn check_repair(run: &mut Run, device: &Device, store: &mut RedbStorage) -> Resu
         }
     }
     let is_unreadable = store.read(&Read { from: batch.first, ..read }).is_err();
-    let batches = run.history.original_batches(partition, log_start, batch.end());
-    let result = store.upkeep(&Upkeep::Repair { partition, batches })?;
+    let original_batches = run.history.original_batches(partition, log_start, batch.end());
+    let result = store.upkeep(&Upkeep::Repair { partition, batches: original_batches })?;
     let lost_batch_count = u64::from(is_unreadable);
     assert_eq!(
         result,

@@ -29,7 +29,7 @@ pub(super) async fn put(
     key: &OsStr,
     value: &OsStr,
     ttl: Option<Duration>,
-    json: bool,
+    wants_json: bool,
 ) -> Result<(), Failure> {
     let value =
         if value == "-" { Bytes::from(read_file_or_stdin(Path::new(value))?) } else { to_bytes(value) };
@@ -37,7 +37,7 @@ pub(super) async fn put(
         Some(ttl) => put_ephemeral(client, to_bytes(key), value, ttl).await?,
         None => client.put(to_bytes(key), value).await?.index,
     };
-    if json {
+    if wants_json {
         return print_json(&json!({ "at": index }));
     }
     println!("set at index {index}");
@@ -65,12 +65,12 @@ pub(super) async fn delete(
     client: &Client,
     keys: &Keys,
     confirmation: &Confirmation,
-    json: bool,
+    wants_json: bool,
 ) -> Result<(), Failure> {
     let range = keys.range();
     confirm_deletion(client, &range, confirmation).await?;
     let deleted_count = delete_range(client, to_bytes(keys.key_or_prefix()), range).await?;
-    if json {
+    if wants_json {
         return print_json(&json!({ "deleted": deleted_count }));
     }
     println!("{deleted_count} deleted");

@@ -154,16 +154,16 @@ impl Shared {
         // The offset after the last record of the chunk that is being collected in `buffer`.
         let mut chunk_end_offset = Offset::default();
         for record in records {
-            let chunk_len = buffer.len();
+            let line_start = buffer.len();
             append_line(&mut buffer, partition, record, format)?;
             // If the new line does not fit into the chunk, write the chunk without it. The line begins the next chunk.
-            if chunk_len > 0 && buffer.len() > PIPE_BUF_BYTES {
-                match self.write_chunk(&buffer[..chunk_len], chunk_end_offset) {
+            if line_start > 0 && buffer.len() > PIPE_BUF_BYTES {
+                match self.write_chunk(&buffer[..line_start], chunk_end_offset) {
                     Ok(ChunkOutcome::Written) => {}
                     Ok(ChunkOutcome::Stopped) => return Ok(OutputState::Open),
                     Err(error) => return Ok(close_output_after(error)),
                 }
-                buffer.drain(..chunk_len);
+                buffer.drain(..line_start);
             }
             chunk_end_offset = record.offset.next();
         }
