@@ -5,9 +5,9 @@
 //!   frame: length 8 │ XXH3-64 of the content 8 │ content
 //! ```
 //!
-//! The initial frame contains everything except the steps. Each further frame contains a batch of about 256 KiB of
-//! steps, so that a writer needs memory for only a few of them: decoded steps take many times the memory that they take
-//! in the ring. An empty frame marks the end.
+//! The initial frame contains everything except the steps, mainly the *image*: the state of the node before the first step. Each
+//! further frame contains a batch of about 256 KiB of steps, so that a writer needs memory for only a few steps: decoded steps
+//! take many times the memory that they take in the recorder's ring buffer. An empty frame marks the end.
 //!
 //! A recording contains the internal state of a node, so only the release that wrote it can read it.
 
@@ -28,6 +28,7 @@ use crate::node::Image;
 pub const FLIGHT_FORMAT: u32 = 16;
 
 const MAGIC: &[u8; 8] = b"RVFLIGHT";
+/// Version of this release.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Size of the length and the checksum of a frame.
 const FRAME_HEADER_BYTES: usize = 16;
@@ -125,7 +126,7 @@ impl<I: Iterator<Item: Borrow<Step>>> Chunks<I> {
         image: &Image,
         steps: I,
     ) -> Chunks<I> {
-        // A file with hashed payloads must not contain the key.
+        // `key` is the secret with which payloads are hashed. A file with hashed payloads must not contain it.
         let (redactor, stored_key) = match payloads {
             // Without a key, the recording was read from a file, and its payloads are hashed already.
             Payloads::Hashed => (key.map(|key| Arc::new(HashRedactor::new(key))), None),
@@ -181,7 +182,7 @@ impl<I: Iterator<Item: Borrow<Step>>> Iterator for Chunks<I> {
     }
 }
 
-/// Runs `encode`. With a `redactor`, the payloads that it encodes are replaced by hashes.
+/// Runs `encode`. With a `redactor`, each payload that is serialized meanwhile is *disguised*: replaced by its hash.
 fn with_redaction<T>(redactor: Option<&Arc<HashRedactor>>, encode: impl FnOnce() -> T) -> T {
     match redactor {
         Some(redactor) => disguised(Arc::<HashRedactor>::clone(redactor), encode),

@@ -8,7 +8,7 @@
 //! addresses are old.
 //!
 //! The ping carries the sender's accusation against the receiver. A receiver that was wrongly declared dead refutes the
-//! accusation with a higher epoch, and then the two members compare their [tables](super::sync).
+//! accusation with a higher epoch (SWIM's incarnation number), and then the two members compare their [tables](super::sync).
 
 use core::time::Duration;
 
@@ -73,7 +73,8 @@ impl Swim {
     }
 
     pub(super) fn heal_if_due(&mut self) {
-        if self.healing.next_attempt_at.is_none_or(|next| next > self.now) {
+        let is_due = self.healing.next_attempt_at.is_some_and(|attempt_at| attempt_at <= self.now);
+        if !is_due {
             return;
         }
         self.healing.next_attempt_at = Some(self.now + self.heal_interval());
@@ -84,7 +85,9 @@ impl Swim {
             return;
         }
         let cluster_size = to_u64(self.table.cluster_size());
-        if self.rngs.heal.chance(CLUSTER_ATTEMPTS_PER_INTERVAL.min(cluster_size), cluster_size) {
+        // In a small cluster, every member makes an attempt.
+        let attempting_member_count = CLUSTER_ATTEMPTS_PER_INTERVAL.min(cluster_size);
+        if self.rngs.heal.chance(attempting_member_count, cluster_size) {
             self.attempt_heal();
         }
     }
@@ -116,7 +119,7 @@ impl Swim {
         Some(candidates[random_position(&mut self.rngs.heal, candidates.len())])
     }
 
-    /// Returns a random member that died recently in half of the calls, because such a member is more likely to be back.
+    /// In half of the calls, returns a random member that died recently. Such a member is more likely to be back.
     fn choose_recently_dead_member(&mut self) -> Option<Target> {
         let recency_window = self.config.timing.recently_dead.saturating_mul(RECENTLY_DEAD_FACTOR);
         let recently_dead_count = self.tombstones.recently_dead_count(self.now, recency_window);
@@ -132,7 +135,7 @@ impl Swim {
     /// Returns a random dead member with a known address, if a few draws find one.
     fn choose_dead_member(&mut self) -> Option<Target> {
         for _ in 0..DEAD_MEMBER_DRAWS_MAX {
-            // The draw can also yield a member that has left, which is not pinged.
+            // A member that has left is not pinged.
             let index = self.table.random_dead(&mut self.rngs.heal)?;
             let to = self.target_at(index);
             let entry = self.table.entry(index);

@@ -56,8 +56,9 @@ const BUSY_HOST_TIMEOUT_MS: u64 = 12_000;
 const SHORTENED_LENGTH_MIN_MS: u64 = 4 * PAUSE_DELAY_MAX_MS;
 /// Time after its end for which a fault is still checked for collisions.
 const COLLISION_MARGIN_MS: u64 = 1000;
-/// Probabilities, in eighths, that a long and a short fault hit a busy host.
+/// Probability, in eighths, that a long fault hits a busy host.
 const LONG_FAULT_BUSY_EIGHTHS: u64 = 7;
+/// Probability, in eighths, that a short fault hits a busy host.
 const SHORT_FAULT_BUSY_EIGHTHS: u64 = 4;
 
 /// The kinds of long faults other than pauses. A kind that is listed several times is drawn more often.
@@ -120,7 +121,7 @@ pub(super) struct ShortenedFault {
 
 pub(super) struct FaultGenerator {
     rng: Stream,
-    /// End of the period. No fault lasts longer, and one that is scheduled for this time never begins.
+    /// End of the period in which faults occur. A fault that is scheduled for this time never begins.
     period_end: u64,
     /// Longest time between the starts of two short faults.
     short_interval_max: u64,
@@ -186,7 +187,7 @@ impl FaultGenerator {
 
     /// Returns whether a fault may begin, or a takeover may end one, at `now`.
     pub(super) fn is_due(&self, now: u64) -> bool {
-        let is_fault_due = self.next_short_fault_at.min(self.next_long_fault_at) <= now;
+        let is_fault_due = self.next_short_fault_at <= now || self.next_long_fault_at <= now;
         now < self.period_end && (is_fault_due || self.awaited_takeover.is_some())
     }
 
@@ -254,8 +255,8 @@ impl FaultGenerator {
         let is_outage = ends_at - now >= RETRY_EXHAUSTION_MS && self.rng.chance(2, 3);
         let is_pause = !is_outage && self.rng.chance(5, 8);
         let kinds = if is_outage { &OUTAGE_KINDS[..] } else { &LONG_KINDS };
-        let kind = if is_pause { FaultKind::Pause } else { *pick(&mut self.rng, kinds) };
-        let kind = self.permitted_kind(kind);
+        let drawn_kind = if is_pause { FaultKind::Pause } else { *pick(&mut self.rng, kinds) };
+        let kind = self.permitted_kind(drawn_kind);
         let first_victim = self.random_victim(kind, targets, LONG_FAULT_BUSY_EIGHTHS);
         let voter_count = targets.voter_count();
         let victims = if self.is_confined_to_one_host(kind) {
@@ -313,14 +314,15 @@ impl FaultGenerator {
 
     fn add_short_fault(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
         self.next_short_fault_at = now + self.rng.between(SHORT_INTERVAL_MIN_MS, self.short_interval_max);
+        // Some kinds need more hosts than the test has.
         let secondary_kinds = fault_sampler(targets).burst_kinds(|kind| SECONDARY_KINDS.contains(&kind));
         let kinds = if self.rng.chance(2, 3) { &PRIMARY_KINDS[..] } else { &secondary_kinds };
         // Only few steps of a file update are unsafe to interrupt, so a program with files needs many crashes. They get the
         // shortest lengths, so that more of them fit into the period.
         let interrupts_file_update =
             targets.has_changed_files && self.crash_scope != CrashScope::Nowhere && self.rng.chance(1, 2);
-        let kind = *pick(&mut self.rng, if interrupts_file_update { &CRASH_KINDS } else { kinds });
-        let kind = self.permitted_kind(kind);
+        let drawn_kind = *pick(&mut self.rng, if interrupts_file_update { &CRASH_KINDS } else { kinds });
+        let kind = self.permitted_kind(drawn_kind);
         let length_range = if interrupts_file_update {
             &SHORTEST_LENGTHS_MS
         } else {
@@ -393,11 +395,8 @@ impl FaultGenerator {
         // `windows_conflict` rejects any two overlapping isolations, but an outage must isolate several hosts at once.
         let isolates_another_host =
             |recent: &Window| matches!(recent.fault, Fault::Isolation { .. }) && recent.fault != window.fault;
-        if self
-            .recent_windows
-            .iter()
-            .any(|recent| windows_conflict(recent, &window) && !isolates_another_host(recent))
-        {
+        let collides = |recent: &Window| windows_conflict(recent, &window) && !isolates_another_host(recent);
+        if self.recent_windows.iter().any(collides) {
             return false;
         }
         self.recent_windows.push(window.clone());

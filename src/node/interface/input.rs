@@ -17,14 +17,14 @@ use crate::swim;
 #[derive(Debug)]
 pub struct NodeInput {
     pub(super) content: InputContent,
-    /// Identifies the task or job whose result this is. `None` for all other inputs.
+    /// Identifies the store task or background job whose result this is. `None` for all other inputs.
     pub(super) receipt: Option<Receipt>,
 }
 
 #[derive(Debug)]
 pub(super) enum InputContent {
-    /// A message with the lineage (cluster ID) of its sender, or a request with the name of its caller. An [`Input`] cannot
-    /// carry either.
+    /// A message with the lineage (cluster ID) of its sender, or a request with the name of its caller. An [`Input`] can carry
+    /// neither a lineage nor a name.
     Authenticated(Incoming),
     /// An input in the form that observers and flight recordings use.
     Observable(Input),
@@ -49,8 +49,8 @@ impl NodeInput {
     #[must_use]
     pub fn request(id: RequestId, from: impl Into<Sender>, request: OpaqueRequest) -> NodeInput {
         let requester = Requester::Named(Arc::new(from.into()));
-        let public_request = Request::from(request);
-        NodeInput::authenticated(Incoming::Request { id, from: requester, request: public_request.into() })
+        let internal_request = Request::from(request).into();
+        NodeInput::authenticated(Incoming::Request { id, from: requester, request: internal_request })
     }
 
     /// Reports that the connection of a [`NodeOutput::Dial`](crate::node::NodeOutput::Dial) came up or went down.

@@ -1,4 +1,7 @@
 //! The state of a node without the type of its state machine, and the steps that advance it.
+//!
+//! A *job* is [`Work`] that the driver runs in the background. The *executor* calls the state machine outside of the node's
+//! steps, one *task* at a time, if the driver has enabled it with `Node::offload`.
 
 use core::time::Duration;
 
@@ -20,8 +23,9 @@ pub(in crate::node) type Core<'a> = CoreWith<dyn Slot + 'a>;
 
 /// A node whose state machine is held by `T`, a [`Slot`]: either a concrete one, or `dyn Slot` in a [`Core`].
 pub(in crate::node) struct CoreWith<T: ?Sized> {
+    /// What all parts share, such as the protocols, the time and the outputs.
     pub(in crate::node) cx: Context,
-    /// The parts of the node.
+    /// The components with a state of their own, such as proposals, reads and snapshots.
     pub(in crate::node) state: State,
     /// Why the node has halted, or `None` while it runs.
     pub(in crate::node) halted: Option<Halt>,
@@ -43,7 +47,7 @@ impl Core<'_> {
             self.state.repair.set_scrub_rate(self.cx.now, bytes_per_second);
         }
         self.state.leadership.priority = options.priority;
-        // The default number of virtual nodes on the hash ring is stored as `None`, like no choice.
+        // In both fields, `None` stands for the default number of virtual nodes on the hash ring.
         let is_default_ring = options.virtual_nodes == Some(VIRTUAL_NODES);
         self.cx.virtual_nodes = if is_default_ring { None } else { options.virtual_nodes };
         self.first_election_timeout = options.first_election_timeout;
@@ -63,10 +67,8 @@ impl Core<'_> {
         // Changes of the access policy have a limit of their own, so they are not counted.
         let in_flight = self.state.proposals.in_flight().saturating_sub(self.cx.access.in_flight());
         // One membership change may exceed the limit within a batch of inputs, because it counts only once it is appended.
-        assert!(
-            in_flight.saturating_sub(1) <= self.cx.config.limits.proposals_max,
-            "{in_flight} proposals are under way"
-        );
+        let in_flight_max = self.cx.config.limits.proposals_max.saturating_add(1);
+        assert!(in_flight <= in_flight_max, "{in_flight} proposals are under way");
     }
 
     /// Halts the node. Commands in flight receive the reply that their outcome is unknown.
@@ -93,7 +95,7 @@ impl Core<'_> {
             "time went back from {} to {now}, against duty 1 of docs/develop/custom-driver.md",
             self.cx.now
         );
-        // A timer that fires very late shows the bootstrap protocol that the process was paused.
+        // A timer that fires very late shows formation, the bootstrap protocol, that the process was paused.
         if self.cx.formation.watches_for_pauses()
             && let Some(deadline) = self.next_deadline()
         {
@@ -184,8 +186,8 @@ impl Core<'_> {
 
     pub(in crate::node) fn next_output(&mut self) -> Option<Output> {
         // A state machine that keeps its state in a database needs the executor, so that its I/O does not block the node.
-        let runs_database_inline = self.cx.has_database && !self.cx.driver.runs_executor;
-        if runs_database_inline && self.halted.is_none() {
+        let lacks_required_executor = self.cx.has_database && !self.cx.driver.runs_executor;
+        if lacks_required_executor && self.halted.is_none() {
             let reason = "its driver must call `Node::offload`, and no wrapper may run inline".to_owned();
             self.halt(Halt::DatabaseFailed { reason });
         }

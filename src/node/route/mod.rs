@@ -173,13 +173,15 @@ impl Core<'_> {
             raft::Output::Standing(soft_state) => self.on_soft_state_change(soft_state),
             raft::Output::Membership(membership) => self.on_membership_change(membership),
             raft::Output::Refused { from, refusal } => {
-                if refusal.is_alarming() {
+                let shows_safety_violation = refusal.is_alarming();
+                if shows_safety_violation {
                     cx.emit_event(Event::Alarm { from, refusal });
                 }
                 // A removed node that still sends messages may not have learned of its removal.
                 let is_removed =
                     cx.membership().is_some_and(|membership| membership.removed().contains(&from));
-                if refusal == Refusal::Departed && is_removed {
+                let is_rejected_as_former_member = refusal == Refusal::Departed;
+                if is_rejected_as_former_member && is_removed {
                     cx.notify_removed(from);
                 }
             }
@@ -207,7 +209,7 @@ impl Core<'_> {
         }
     }
 
-    /// Raft or the leader -> reads: ends a round, and begins the next one. `read_index` is the read index, or `None` if the round failed.
+    /// Raft or the leader -> reads: ends a round, and begins the next one. `read_index` is `None` if the round failed.
     fn end_read_round(&mut self, round: u64, read_index: Option<LogIndex>) {
         let was_current_round = self.state.reads.end_round(&mut self.cx, round, read_index);
         if was_current_round {
@@ -320,6 +322,7 @@ impl Core<'_> {
         if is_from_other_cluster {
             return cx.count_refusal(from, Refusal::Stranger);
         }
+        // A rank is a privilege level.
         let sender_rank = Rank::of(cx, Caller::Node(from));
         let required_rank = Rank::needed_for_message(&message);
         if sender_rank < required_rank {
@@ -454,7 +457,7 @@ impl Core<'_> {
 
     fn handle_raft_message(&mut self, from: NodeId, message: raft::Message) {
         if self.cx.raft.is_none() {
-            // This node is not a member yet. Formation must know that a peer treats it as one.
+            // The message is early: this node is not a member yet. Formation must know that a peer treats it as a member.
             self.cx.stats.early += 1;
             if message.to == self.cx.config.id {
                 self.cx.formation.note_member(self.cx.now, from);

@@ -32,6 +32,10 @@
 //! A replica loses its eligibility if it may have lost records: its disk failed or was replaced, or its node crashed in
 //! a session that reported records before syncing them. [`Partition::doubted`] lists such replicas.
 //!
+//! # Plans
+//!
+//! A *plan* is a list of partition reassignments. It is submitted in parts, and at most one is in progress.
+//!
 //! # Source files
 //!
 //! | File | Contents |
@@ -139,7 +143,7 @@ struct State {
     topics: SortedMap<TopicId, Arc<Topic>>,
     /// ID of each topic, by name.
     names: SortedMap<String, TopicId>,
-    /// The plan in progress, if any. It is in an `Arc` for the same reason.
+    /// The plan in progress, if any. Like the topics, it is shared between copies.
     plan: Option<Arc<ActivePlan>>,
     /// ID of the most recent plan, even if it has ended, so that a duplicate of its first part does not start it again.
     last_plan: Option<PlanId>,
@@ -224,6 +228,7 @@ impl Metadata {
         (result, core::mem::take(&mut self.deltas))
     }
 
+    /// Passes a command to its handler. `epoch` and `seen` are the versions that the command's sender expects.
     fn execute(&mut self, index: LogIndex, command: &Command) -> Result<Outcome, Refusal> {
         match command {
             Command::RegisterNode(registration) => self.register(index, registration),
@@ -348,7 +353,8 @@ impl Metadata {
         deltas: &[Delta],
         partition_count_before: usize,
     ) -> usize {
-        let alteration_count = if let Ok(Outcome::Each(results)) = result { results.len() } else { 0 };
+        // A batch of ISR changes has one result for each of its partitions.
+        let isr_change_count = if let Ok(Outcome::Each(results)) = result { results.len() } else { 0 };
         let examined_count_of = |delta: &Delta| match delta {
             Delta::Node(node) | Delta::NodeGone(node) => self.replica_count(*node),
             Delta::Topic(topic) => self.topic(*topic).map_or(0, |topic| topic.partitions.len()),
@@ -356,8 +362,8 @@ impl Metadata {
             Delta::TopicGone(_) | Delta::MayHaveLost(_) | Delta::Plan | Delta::FeatureLevel => 0,
         };
         let examined_count: usize = deltas.iter().map(examined_count_of).sum();
-        // The last summand counts the partitions that were created or deleted.
-        examined_count + alteration_count + partition_count_before.abs_diff(self.partition_count)
+        let created_or_deleted_count = partition_count_before.abs_diff(self.partition_count);
+        examined_count + isr_change_count + created_or_deleted_count
     }
 
     /// Iterates over the partitions that are being reassigned.
@@ -405,7 +411,7 @@ impl Metadata {
         })
     }
 
-    /// Iterates over the partitions that have a replica on `node` and an ID above `after`, or over all if that is `None`.
+    /// Iterates over the partitions that have a replica on `node` and an ID above `after`. `None` sets no lower bound.
     pub(crate) fn partitions_of_node_after(
         &self,
         node: NodeId,
@@ -466,6 +472,7 @@ impl Metadata {
         if self.state.nodes.is_empty() {
             return Err(Refusal::NoNodes);
         }
+        // `features` is the highest feature level that a node supports.
         let outdated_node = self.nodes().find(|(_, record)| record.features < new_level);
         if let Some((node, record)) = outdated_node {
             return Err(Refusal::NodeLacksFeatures { node, features: record.features, level: new_level });

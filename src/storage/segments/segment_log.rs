@@ -1,4 +1,6 @@
 //! The state of an open segment log, and how it is built at the start.
+//!
+//! A *record* of this write-ahead log holds one write batch of the node, which may include *partition records*.
 
 use std::collections::VecDeque;
 use std::io;
@@ -33,7 +35,7 @@ pub(super) struct SegmentLog {
     pub(super) salt: u64,
     /// Configured length of one segment.
     pub(super) segment_bytes: u64,
-    /// Segments before the current one, oldest first.
+    /// The closed segments, which precede the current one, oldest first.
     pub(super) full_segments: VecDeque<SegmentInfo>,
     /// Files for future segments.
     pub(super) spares: Spares,
@@ -45,7 +47,7 @@ pub(super) struct SegmentLog {
     pub(super) is_out_of_space: bool,
     /// Whether the log has told the node that the disk is full, and has not told it of new space since.
     pub(super) has_reported_full_disk: bool,
-    /// Whether the node [measures](super::space) the free space, and so stops writing records by itself.
+    /// Whether the node [measures](super::space) the free space, and so stops writing partition records by itself.
     pub(super) is_space_monitored: bool,
     /// Whether Raft entries may use most of the [margin](super::reclamation) at the end of the current segment.
     ///
@@ -100,6 +102,7 @@ impl SegmentLog {
         let owner_hash = record::hash_owner(owner);
         let first_header = SegmentHeader { number: FIRST_SEGMENT_NUMBER, salt, owner_hash };
         let recovered_log = recovery::recover(&*folder, first_header, segment_bytes, scope)?;
+        // The state that results from replaying the records.
         let mut replay = recovered_log.replay;
         let partition_logs = replay.take_logs();
         let mut scrub = ScrubState::default();
@@ -117,7 +120,7 @@ impl SegmentLog {
             }
             None => None,
         };
-        let State { boot, standing, hard_state, .. } = replay.state.clone();
+        let State { boot: boot_id, standing: formation_state, hard_state, .. } = replay.state.clone();
         let entries = replay.entries;
         let mut log = SegmentLog {
             scrub_ahead: ScrubAhead::new(folder.share()),
@@ -140,7 +143,7 @@ impl SegmentLog {
             snapshot_files,
             snapshot_status,
             index: replay.index,
-            // The simulator may lower this limit.
+            // The limit is the constant, unless the simulator has lowered it with this knob.
             position_cache: PositionCache::new(Knob::IndexBytes.or(POSITION_CACHE_BYTES)),
             mover: MoveProgress::default(),
             scrub,
@@ -154,14 +157,15 @@ impl SegmentLog {
         let disk_space = log
             .check_space_at_start(replay.payload_bytes_since_snapshot)
             .map_err(|error| log.storage_error(&error))?;
-        // The disk counts as full if it lacks space for records, or had none for the last snapshot.
+        // The disk counts as full if it lacks space for partition records, or lacked space for the last snapshot.
         let is_disk_full = disk_space.missing.is_some() || disk_space.lacks_snapshot;
         let damage_description = recovered_log.damage.map(|error| error.to_string());
         let mut logs = partition_logs.with_room(disk_space).with_damage(damage_description);
         if is_disk_full {
             logs.space_for_entries = log.space_for_entries();
         }
-        log.recovered_state = Some(Durable { boot, standing, snapshot, entries, hard_state, logs });
+        log.recovered_state =
+            Some(Durable { boot: boot_id, standing: formation_state, snapshot, entries, hard_state, logs });
         Ok(log)
     }
 

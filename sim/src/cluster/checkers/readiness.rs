@@ -1,4 +1,4 @@
-//! (Ours, operating) A node reports that it is ready only if the conditions of the manual hold.
+//! (Ours, not from a paper) A node reports that it is ready only if it has caught up, and its role and its replicas are in order.
 //!
 //! An operator stops the next node as soon as this one is ready. A false signal costs the quorum or a partition only if the
 //! timing is unlucky, so the checker verifies the signal itself, on every node and all the time.
@@ -20,7 +20,8 @@ pub(super) const CATCH_UP_VALIDITY: Duration = Duration::from_secs(11);
 /// Remembers what each node must have caught up with.
 #[derive(Default)]
 pub struct Readiness {
-    /// The advances of the cluster's commit index, oldest first. Of those that are overdue, only the newest is kept.
+    /// The advances of the cluster's commit index, oldest first. Of those older than [`CATCH_UP_VALIDITY`], only the
+    /// newest is kept.
     commits: VecDeque<Commit>,
     /// Commit index of the cluster when the process of each node started.
     commit_at_start: SortedMap<u64, LogIndex>,
@@ -35,7 +36,7 @@ struct Commit {
 }
 
 impl Commit {
-    /// Checks whether every ready node must have applied it by now.
+    /// Checks whether the commit is so old that every ready node must have applied it.
     fn is_overdue(&self, now: Duration) -> bool {
         self.committed_at + CATCH_UP_VALIDITY <= now
     }
@@ -58,14 +59,16 @@ impl Readiness {
         self.commit_at_start.insert(node, commit_index);
     }
 
-    /// Records that `node` takes the commit index of a leader that has a successor. The node cannot know of the successor.
+    /// Records that `node` takes the commit index of a deposed leader, which may be itself. It cannot know of the new leader.
     pub fn record_deposed_leader(&mut self, node: u64, now: Duration) {
         self.deposed_leader_contact_at.insert(node, now);
     }
 
     /// Returns whether a deposed leader may have told a node that it has caught up.
     pub fn trusts_deposed_leader(&self, node: NodeId, now: Duration) -> bool {
-        self.deposed_leader_contact_at.get(&node.value()).is_some_and(|at| now < *at + CATCH_UP_VALIDITY)
+        self.deposed_leader_contact_at
+            .get(&node.value())
+            .is_some_and(|taken_at| now < *taken_at + CATCH_UP_VALIDITY)
     }
 
     /// Checks that a node which reports that it is ready has caught up.
@@ -103,18 +106,20 @@ impl Readiness {
         let is_node_being_added = |partition: &Partition| {
             partition.reassignment.as_ref().is_some_and(|reassignment| !reassignment.original.contains(&node))
         };
+        // A replica that a reassignment adds does not affect the readiness.
         let needs_catch_up =
             |partition: &Partition| is_node_out_of_sync(partition) && !is_node_being_added(partition);
         if let Some(description) = describe_matching_partition(metadata, node, needs_catch_up) {
             return violation(format!("it is not in sync for {description}"));
         }
-        // Only the member with the highest ID stays unready until the replicas of removed members are recreated.
+        // Only the staying member with the highest ID is unready until the replicas of removed members are recreated.
         let staying_members =
             metadata.nodes().filter(|(id, registration)| members.contains(*id) && !registration.is_draining);
         let has_highest_id = staying_members.map(|(id, _)| id).max() == Some(node);
         if !has_highest_id {
             return Ok(());
         }
+        // A replica on a removed member counts only if its partition has a leader, and `node` is not in the ISR.
         for removed_member in members.removed() {
             if let Some(description) =
                 describe_matching_partition(metadata, *removed_member, is_node_out_of_sync)

@@ -20,6 +20,8 @@ use crate::kit::faults::{Fault, Window};
 
 /// Interval between the requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(150);
+/// Time after the first start of a joining node for which the operator still tries to add it.
+const ADD_JOINER_TIMEOUT_MS: u64 = 1000;
 
 /// Requests the change that a planned fault stands for, until it is done or the fault's window ends.
 ///
@@ -29,7 +31,8 @@ pub(super) async fn request_operation(actor: Actor, window: Window) {
     actor.wait_until(window.begins).await;
     if let Fault::JointRemoval { nodes } = &window.fault {
         actor.report(WorkloadEvent::RemovalRequested(nodes.clone()));
-        actor.until_phase(Phase::Settled, retry_operation(&actor, &window, None)).await;
+        let no_deadline = None;
+        actor.until_phase(Phase::Settled, retry_operation(&actor, &window, no_deadline)).await;
     } else {
         retry_operation(&actor, &window, Some(window.ends)).await;
     }
@@ -43,7 +46,7 @@ async fn retry_operation(actor: &Actor, window: &Window, deadline_ms: Option<u64
             reassign(actor, &client, window).await;
             continue;
         }
-        let is_done = request_change(&client, &window.fault).await.unwrap_or(false);
+        let is_done = matches!(request_change(&client, &window.fault).await, Ok(true));
         if is_done {
             actor.report_effect(window);
             return;
@@ -60,8 +63,9 @@ pub(super) async fn add_joiner(actor: Actor) {
     let host = shape.nodes;
     let first_start_ms = shape.first_start_at(host);
     let address = address_of(host);
+    // The first request may come before or just after that start.
     sleep(actor.random_millis(first_start_ms / 2, first_start_ms + 200)).await;
-    while actor.now_ms() < first_start_ms + 1000 {
+    while actor.now_ms() < first_start_ms + ADD_JOINER_TIMEOUT_MS {
         if client.add_member(node_id(host), address.clone(), shape.votes(host)).await.is_ok() {
             actor.hit(Mark::AddedByHand);
             return;
@@ -73,7 +77,7 @@ pub(super) async fn add_joiner(actor: Actor) {
 /// Raises the feature level as soon as the cluster allows it, or just when a node is rolled back.
 pub(super) async fn raise_feature_level(actor: Actor) {
     let client = actor.open_client(Caller::Operator);
-    // `downgrade_at` is 0 in a run without a rollback.
+    // Wait for the start of the upgrade, and for the rollback. `downgrade_at` is 0 in a run without a rollback.
     actor.wait_until(actor.shape().upgrade_at.max(actor.shape().downgrade_at)).await;
     while actor.phase() == Phase::Faults {
         let Ok((_, metadata)) = client.metadata().await else { return };
@@ -108,9 +112,10 @@ async fn request_change(client: &Client, fault: &Fault) -> Result<bool, ClientEr
     let members = client.members().await?;
     let role_of =
         |node: NodeId| members.members.iter().find(|member| member.node == node).map(|member| member.part);
+    let is_member = |node: NodeId| role_of(node).is_some();
     if let Fault::JointRemoval { nodes } = fault {
         let node_ids = nodes.iter().copied().filter_map(NodeId::new);
-        let steps: Vec<Step> = node_ids.filter(|node| role_of(*node).is_some()).map(Step::Remove).collect();
+        let steps: Vec<Step> = node_ids.filter(|node| is_member(*node)).map(Step::Remove).collect();
         if !steps.is_empty() {
             client.change_members(steps).await?;
         }
@@ -125,7 +130,7 @@ async fn request_change(client: &Client, fault: &Fault) -> Result<bool, ClientEr
             client.transfer_leadership(Some(node)).await?;
             return Ok(true);
         }
-        Fault::Removal { .. } if role_of(node).is_some() => removal_steps(&members, node),
+        Fault::Removal { .. } if is_member(node) => removal_steps(&members, node),
         Fault::Demotion { .. } if role_of(node) == Some(Part::Voter) => demotion_steps(&members, node),
         _ => return Ok(false),
     };
@@ -140,7 +145,7 @@ fn nodes_in_role(members: &Members, role: Part) -> impl Iterator<Item = NodeId> 
     members.members.iter().filter(move |member| member.part == role).map(|member| member.node)
 }
 
-/// Returns the steps that remove a node, and promote a learner in its place if there is one.
+/// Returns the steps of a membership change that removes a node, and promotes a learner in its place if there is one.
 fn removal_steps(members: &Members, node: NodeId) -> Vec<Step> {
     let mut steps = vec![Step::Remove(node)];
     if let Some(learner) = nodes_in_role(members, Part::Learner).find(|learner| *learner != node) {

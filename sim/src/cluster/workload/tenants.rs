@@ -4,6 +4,9 @@
 //!
 //! The [checker](crate::cluster::checkers) decides which of their requests may succeed. Their writes to topics are invalid or
 //! change nothing, so the other programs are not disturbed while no policy is in effect.
+//!
+//! The programs begin new rounds until all faults are [healed](Phase::Healed), and abandon a request once the
+//! [work is over](Phase::WorkOver).
 
 use core::time::Duration;
 
@@ -215,7 +218,7 @@ impl Tenant {
             1..4 => {
                 let Some(session) = self.session else { return self.open_session(address).await };
                 self.last_sequence += 1;
-                // `oldest` acknowledges the responses to all earlier commands of the session.
+                // The ticket deduplicates the command. `oldest` acknowledges the responses to all earlier commands.
                 let ticket = Ticket { session, number: self.last_sequence, oldest: self.last_sequence };
                 Request::Propose(Proposal::Once { ticket, command: self.random_command() })
             }
@@ -258,7 +261,7 @@ impl Tenant {
     fn random_range(&self) -> Range {
         match self.actor.below(5) {
             0 => {
-                // The library stores barriers and the positions of groups under `rivven/`.
+                // The library stores barriers and the positions of groups under `rivven/`. 4 is the length of a barrier's name.
                 let prefixes = ["t/", "t/a/", "rivven/barrier/4/t/", "rivven/position/t"];
                 Range::prefix(self.actor.pick(prefixes).expect("there are prefixes"))
             }
@@ -301,7 +304,7 @@ impl Tenant {
         let (_, metadata) = self.unrestricted_client.metadata().await.ok()?;
         let (partition, partition_state) = self.actor.pick(metadata.all_partitions())?;
         let address = &metadata.node(partition_state.leader?)?.address;
-        // A `Question` is a request about a partition, and `Ask` carries a single one.
+        // A `Question` is a request about a partition. `Ask` carries a single request, and `Told` is its response.
         let single_request =
             |partition_request| Request::Ask { partition, epoch: None, ask: partition_request };
         let question = match self.actor.below(5) {
@@ -336,7 +339,8 @@ impl Tenant {
                 }))
             }
         };
-        // An exchange is the request that can carry several questions. A deletion cannot be sent without one.
+        // An exchange is the request that can carry several questions. Without an exchange, `plain` turns a deletion into a
+        // request for the offsets.
         let needs_exchange = matches!(question, Question::Delete(_));
         let request = if self.actor.has_access_control() && (self.actor.one_in(2) || needs_exchange) {
             let nonce = self.actor.below(u64::MAX);

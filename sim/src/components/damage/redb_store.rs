@@ -23,6 +23,9 @@ const CHECKSUM_BYTES: usize = 8;
 /// Length above which a batch is distinctive enough to be found among the bytes of the device.
 const DISTINCTIVE_BATCH_BYTES: usize = 32;
 
+/// A size limit of a read that lets it return all batches.
+const UNLIMITED_BYTES: usize = usize::MAX;
+
 /// Appends that hold more data than redb's page cache.
 const CACHE_FILLING_APPENDS: Appends = Appends { count: 400, bytes_each: 30_000 };
 /// Number of copies of a stopped store that each get one damaged row.
@@ -51,6 +54,7 @@ pub(super) fn simulate(run: &mut Run) {
     let step_count = run.rng.between(2, 25);
     for _ in 0..step_count {
         run.history.perform_next_step(&mut store).expect("the disk is intact");
+        // Complete the pending writes and syncs.
         device.settle();
     }
     let snapshot = run.history.model.durable.snapshot.as_ref().expect("the node is a member");
@@ -86,6 +90,7 @@ fn check_repair(run: &mut Run, device: &Device, store: &mut RedbStorage) -> Resu
     };
     let log_start = run.history.model.records.get(partition).expect("the batch is live").start();
     if run.rng.chance(1, 2) {
+        // Truncate the log after the first live record of the batch, so that the store holds only a part of the batch.
         let first_live_offset = batch.first.max(log_start);
         let logs = vec![Change { partition, what: What::Truncate(first_live_offset.plus(1)) }];
         run.history.write(store, WriteBatch { logs, ..WriteBatch::default() })?;
@@ -96,7 +101,7 @@ fn check_repair(run: &mut Run, device: &Device, store: &mut RedbStorage) -> Resu
     // The store reads the damaged page only after other data has displaced it from the cache.
     evict_cache(run, store)?;
 
-    let read = Read { partition, from: log_start, until: batch.end(), bytes: usize::MAX };
+    let read = Read { partition, from: log_start, until: batch.end(), bytes: UNLIMITED_BYTES };
     match store.read(&read) {
         Ok(read_batches) => {
             assert!(
@@ -112,7 +117,7 @@ fn check_repair(run: &mut Run, device: &Device, store: &mut RedbStorage) -> Resu
     let is_unreadable = store.read(&Read { from: batch.first, ..read }).is_err();
     let original_batches = run.history.original_batches(partition, log_start, batch.end());
     let result = store.upkeep(&Upkeep::Repair { partition, batches: original_batches })?;
-    let lost_batch_count = u64::from(is_unreadable);
+    let lost_batch_count = if is_unreadable { 1 } else { 0 };
     assert_eq!(
         result,
         UpkeepResult::Repaired(lost_batch_count),
@@ -144,7 +149,7 @@ fn evict_cache(run: &mut Run, store: &mut RedbStorage) -> Result<(), StorageErro
         partition: QUIET_PARTITION,
         from: Offset::default(),
         until: log_end,
-        bytes: usize::MAX,
+        bytes: UNLIMITED_BYTES,
     })?;
     Ok(())
 }
@@ -199,12 +204,13 @@ fn damage_random_row<K: redb::Key + 'static>(
         }
         // The value ends within its checksum or just after it.
         2 => value.truncate(below(rng, CHECKSUM_BYTES + 4)),
+        // One bit of the value flips.
         3 => {
             let offset = below(rng, value.len());
             value[offset] ^= 1;
         }
+        // The row is copied to a key that differs in one bit, with a checksum that is valid there.
         _ => {
-            // The row is copied to a key that differs in one bit, with a checksum that is valid there.
             let offset = below(rng, key.len());
             key[offset] ^= 0x40;
             let key_length = to_u64(key.len()).to_le_bytes();

@@ -1,4 +1,6 @@
-//! The rows as a [`Database`]. It panics at a call that breaks its contract, which halts the node.
+//! A [`Database`] that stores the [`rows`] of the test's state machine on a simulated [`Disk`].
+//!
+//! It panics at a call that breaks the contract of the trait, which halts the node.
 
 use core::time::Duration;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -27,6 +29,7 @@ pub(super) struct RowDatabase {
     /// The tables with the changes that are not committed yet.
     pub(super) transaction: Tables,
     pub(super) history: ChainHistory,
+    /// Highest version of the state machine that this node supports.
     pub(super) version_max: u16,
     pub(super) copy_method: CopyMethod,
     /// Unused bytes by which the first command enlarges the file of the database.
@@ -119,6 +122,7 @@ impl Database for RowDatabase {
         // The file has the format of `RowView::encoded_file`. An empty file stands for an empty database.
         if let Some((content, checksum)) = file.bytes.split_last_chunk() {
             assert_eq!(xxh3_64(content).to_le_bytes(), *checksum, "a damaged file is installed");
+            // The padding follows the tables.
             let (tables, _length) = codec::decode_prefix(content)?;
             self.transaction = tables;
         }
@@ -158,8 +162,9 @@ struct RowView {
 }
 
 impl RowView {
-    /// Imitates the read of a page, which may be slow or fail.
+    /// Imitates the read of a page. Other threads may run meanwhile, and the read may fail.
     fn read_page(&self) -> DatabaseResult<()> {
+        // The disk must be unlocked while the callback runs.
         let on_read = self.disk.state().on_read.take();
         if let Some(run_other_threads) = on_read {
             run_other_threads();

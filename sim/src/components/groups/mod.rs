@@ -6,7 +6,8 @@
 //! seed of five, the applications process their records in chunks.
 //!
 //! *Failures* are the faults after which a record may be delivered again, such as crashes and unclean elections. One seed in
-//! three has none. Each member has a session in the store, whose ID is a log index.
+//! three has none. Each member has a session in the store, whose ID is a log index. A *position* is the committed
+//! offset of a partition.
 //!
 //! | Invariant | Applies |
 //! |---|---|
@@ -105,7 +106,7 @@ struct World {
     applied_index: LogIndex,
     /// Sessions that have not ended. A session can outlive its member, or end before it.
     live_sessions: BTreeSet<LogIndex>,
-    /// Builds the keys under which the store holds the group's members and offsets.
+    /// Builds the keys under which the store holds the group's members and positions, and the operations on those keys.
     keys: GroupKeys,
     topic: TopicId,
     /// The partitions of the topic, by their numbers.
@@ -234,6 +235,7 @@ impl World {
                 self.recreate_topic(new_partition_count);
             }
             (190..192, _) => self.reset_position(partition_number),
+            // The member crashes.
             (192..195, Some(session)) => self.stop_member(session),
             (195..198, Some(session)) => self.pause_member(session),
             (198.., Some(session)) => self.end_session(session),
@@ -254,17 +256,19 @@ impl World {
         self.partitions = (0..partition_count).map(|number| (number, Partition::default())).collect();
     }
 
-    /// Rewinds the committed offset of a partition as an operator does. The group must process its records again.
+    /// Rewinds the position of a partition as an operator does. The group must process its records again.
     fn reset_position(&mut self, partition_number: u32) {
         for value in self.partitions[&partition_number].retained_values() {
             self.processed_records.remove(&value);
         }
-        let start = RecordPosition::new(
+        let start_position = RecordPosition::new(
             PartitionId { topic: self.topic, number: partition_number },
             Offset::default(),
         );
-        // The fence evicts all members, so that none of them overwrites the new offset.
-        let reset = self.keys.fence().then(self.keys.store(&start));
+        // Without the eviction, a member could overwrite the new position.
+        let evict_all_members = self.keys.fence();
+        let put_position = self.keys.store(&start_position);
+        let reset = evict_all_members.then(put_position);
         let operator_session = None;
         self.transact(operator_session, &reset);
     }

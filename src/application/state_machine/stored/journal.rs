@@ -1,14 +1,15 @@
 //! The journal: the latest calls that have changed a database, with their answers, stored in that database.
 //!
-//! A *call* is a command, or another event that changes the state: see [`CallKind`].
+//! A *call* is a command, or another event that changes the state: see [`CallKind`]. The *rows* are the application's data in the
+//! database. A [`Revision`] identifies their state, and the *head* is the current revision.
 //!
 //! ```text
 //!   record 0         the header: the revision of the rows, and the call at which the journal begins
 //!   record n         the calls of one commit, of which the last one is the nth call of the database
-//!   record 2⁶³ − 1   the anchor, once the node has had to fetch a state
+//!   record 2⁶³ − 1   the `Anchor`, once the node has had to fetch a state
 //! ```
 //!
-//! A record is a format byte, its value, and an XXH3-64 checksum. So are the messages of a transfer.
+//! A record consists of a format byte, its value, and an XXH3-64 checksum. The messages of a state transfer have the same layout.
 
 use core::time::Duration;
 
@@ -110,7 +111,7 @@ impl Call {
         Call { index, time, session, caller, feature_level, version, kind, answer: Bytes::new() }
     }
 
-    /// Makes the call, and keeps its answer.
+    /// Calls the matching method of the database, and keeps the answer to a command.
     pub(super) fn execute(&mut self, database: &mut dyn Database) -> DatabaseResult<()> {
         let context = self.context();
         match &self.kind {
@@ -130,7 +131,7 @@ impl Call {
         Context { index, time, session, caller, feature_level, version }
     }
 
-    /// Returns its approximate length in a record.
+    /// Returns the approximate length of the call in a record.
     pub(super) fn approximate_bytes(&self) -> usize {
         self.command().len() + self.answer.len() + CALL_OVERHEAD_BYTES
     }
@@ -158,11 +159,11 @@ pub(super) struct Header {
 /// Whether a database has a whole state.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) enum Phase {
-    /// The rows are those of the head.
+    /// The database has all rows of the head revision.
     #[default]
     Complete,
-    /// The rows up to and including `after_key` have arrived. The others are being copied from the node `source`, or from a
-    /// backup if that is `None`.
+    /// The rows up to and including `after_key` have arrived, or none if it is `None`. The others are being copied from the
+    /// node `source`, or from a backup if `source` is `None`.
     Copying { after_key: Option<Bytes>, source: Option<NodeId> },
     /// The header is corrupt.
     Corrupt,
@@ -175,7 +176,7 @@ pub(super) enum Phase {
 pub(super) struct Anchor {
     /// Revisions of those snapshots.
     pub(super) snapshots: Vec<Revision>,
-    /// Version of the rows. A call in the journal takes precedence.
+    /// State machine version of the rows. A call in the journal takes precedence.
     pub(super) version: u16,
     /// Cluster time of the rows. A call in the journal takes precedence.
     pub(super) time: Duration,
@@ -253,7 +254,9 @@ pub(super) fn decode_checksummed_as<T: DeserializeOwned>(format: u8, bytes: &[u8
 
 /// Reads the record that contains the call with the number `call_count + 1`. Returns `None` if it is missing or corrupt.
 pub(super) fn record_after(view: &OpenView, call_count: u64) -> DatabaseResult<Option<Record>> {
-    let Some((_, bytes)) = view.journal(call_count.saturating_add(1))? else { return Ok(None) };
+    let next_call_number = call_count.saturating_add(1);
+    // This reads the first record whose number is at least `next_call_number`.
+    let Some((_record_number, bytes)) = view.journal(next_call_number)? else { return Ok(None) };
     let Some(record) = decode_checksummed::<Record>(&bytes) else { return Ok(None) };
     let has_next_call = (record.start.call_count..record.end.call_count).contains(&call_count);
     Ok(has_next_call.then_some(record))

@@ -53,12 +53,12 @@ pub struct AuditSummary {
     pub max_latency: Duration,
 }
 
-/// Answers that the workers received.
+/// The outcomes of the records that the workers have sent.
 #[derive(Default)]
 struct ProduceResults {
     /// The records of each worker are in the order in which it sent them.
     acknowledged: Vec<AcknowledgedRecord>,
-    /// Serial numbers of the records of unknown outcome.
+    /// The records that may or may not have been written.
     unknown: Vec<u64>,
     max_latency: Duration,
 }
@@ -113,6 +113,7 @@ pub async fn run(
         while next_serial_number.load(Ordering::Relaxed) < round_midpoint {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
+        // The first round hits the leader of partition 0, if that is known.
         let victim = match manager.route(TOPIC, RouteBy::Partition(0)) {
             Ok(route) if round == 0 => route.leader.value(),
             _ => random_node(rng),
@@ -130,8 +131,8 @@ pub async fn run(
         Ok::<(), Failure>(())
     };
     with_timeout(PHASE_TIMEOUT, "the rest of the records", join_workers).await??;
-    let results = std::mem::take(&mut *lock(&results));
-    let audit_future = audit(cluster, &client, &manager, results);
+    let final_results = std::mem::take(&mut *lock(&results));
+    let audit_future = audit(cluster, &client, &manager, final_results);
     with_timeout(PHASE_TIMEOUT, "all replicas to have all records", audit_future).await?
 }
 
@@ -237,15 +238,15 @@ async fn audit(
         let acknowledged = results.acknowledged.iter().filter(|record| record.partition == partition);
         // The offset after the last acknowledged record.
         let end_offset = acknowledged.map(|record| record.offset.plus(1)).max().unwrap_or_default();
-        let mut logs = Vec::new();
+        let mut replica_logs = Vec::new();
         for address in cluster.addresses_by_node().values() {
             let partition_id = manager.route(TOPIC, RouteBy::Partition(partition))?.partition;
-            logs.push(read_replica(client, address, partition_id, end_offset).await?);
+            replica_logs.push(read_replica(client, address, partition_id, end_offset).await?);
         }
-        if logs.iter().any(|log| *log != logs[0]) {
+        if replica_logs.iter().any(|log| *log != replica_logs[0]) {
             return Err(audit_failure(&format!("the replicas of partition {partition} differ")));
         }
-        let common_log = logs.swap_remove(0);
+        let common_log = replica_logs.swap_remove(0);
         for StoredRecord { offset, value } in common_log {
             let earlier_location = locations_by_value.insert(value, (partition, offset));
             if let Some(earlier_location) = earlier_location {

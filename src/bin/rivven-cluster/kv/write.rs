@@ -55,10 +55,11 @@ async fn put_ephemeral(
     let ephemeral_put = Operation::hold(key, value);
     let transact_result = session.transact(&Transaction::new().then(ephemeral_put)).await;
     if let Err(ClientError::Rejected(_) | ClientError::Refused(_)) = &transact_result {
-        // The session has no key, and would count against the client's quota until it expires.
+        // The key was not set. The unused session would count against the client's quota until it expires.
         let _ = session.end().await;
     }
-    Ok(transact_result?.at)
+    let Transacted { at: index, .. } = transact_result?;
+    Ok(index)
 }
 
 pub(super) async fn delete(
@@ -111,7 +112,8 @@ async fn delete_range(client: &Client, range_start: Bytes, range: Range) -> Resu
         match client.transact(&deletion).await {
             Ok(transacted) => {
                 deleted_count += transacted.outcomes.iter().map(count_deleted).sum::<u64>();
-                if batch_range == range {
+                let has_deleted_whole_range = batch_range == range;
+                if has_deleted_whole_range {
                     return Ok(deleted_count);
                 }
                 batch_range = range.clone();
@@ -132,6 +134,7 @@ fn count_deleted(outcome: &Outcome) -> u64 {
     if let Outcome::Deleted(count) = outcome { *count } else { 0 }
 }
 
+/// Runs the transaction in a JSON file. The exit code is [`EXIT_ABSENT`] if one of its conditions does not hold.
 pub(super) async fn transact(
     client: &Client,
     file: &Path,

@@ -1,4 +1,4 @@
-//! (Ours) Passes the state of Raft and SWIM after each step to the checkers.
+//! (Ours, not from a paper) Passes the state of Raft and SWIM after each step to the checkers.
 //!
 //! A *foreign* node belongs to a second cluster, and is not checked. `soft_state` and `indexes` are `None` while a node
 //! does not run Raft yet.
@@ -19,6 +19,7 @@ impl Checkers {
         }
         let Some(soft_state) = soft_state else { return };
         let Some(indexes) = indexes else { return };
+        // Each step checks the node's own assertions.
         self.count_check(Rule::Invariant);
         self.health.on_step(node, self.now);
         self.last_index = self.last_index.max(indexes.last);
@@ -27,7 +28,7 @@ impl Checkers {
             self.readiness.on_commit(indexes.commit, self.now);
         }
         if soft_state.role == Role::Leader {
-            // Leaderships are ordered by their terms.
+            // Keep the leadership with the higher term.
             self.latest_leader = self.latest_leader.max(Leadership { term: soft_state.term, node });
             let is_deposed = self.latest_leader.node != node;
             if is_deposed {
@@ -47,7 +48,8 @@ impl Checkers {
         soft_state: Option<SoftState>,
         indexes: Option<Indexes>,
     ) {
-        // A reported divergence waits until now, because the check of a command in this step would describe it better.
+        // A divergence that a node has reported is recorded only now. Only the first violation counts, and a violation in a
+        // command of this step describes the cause better.
         if let Some(description) = self.pending_divergence.take() {
             self.record_violation(Rule::StateMachineSafety, description);
         }
@@ -89,6 +91,7 @@ impl Checkers {
         if let Some((command, cluster_state)) = self.replayed_log.take_metadata_command() {
             self.records.record_losses(&command.deltas);
             let members = self.committed.members();
+            // The controller adds no replicas on removed or suspended nodes.
             self.controller.unsuitable_nodes.extend(members.removed().iter().map(|node| node.value()));
             self.controller.suspended_nodes = members.suspended().keys().copied().collect();
             let verdict = self.controller.on_command(&command, cluster_state);
@@ -123,8 +126,8 @@ impl Checkers {
         let checked_period = self.now - self.cluster_time.measured_since;
         let has_clock_fault = self.uneven_clocks.may_distort(checked_period, self.now);
         self.record_unless_excused(has_clock_fault, Exemption::UnevenClocks, verdict);
-        let version = self.replayed_log.state_machine_version();
-        self.record_verdict(self.features.on_commit(content, feature_level, version, self.now));
+        let machine_version = self.replayed_log.state_machine_version();
+        self.record_verdict(self.features.on_commit(content, feature_level, machine_version, self.now));
         self.compaction.on_commit(position.index, content);
     }
 

@@ -21,7 +21,7 @@ use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::choice::Draw;
 use crate::reachable;
 
-/// A number that no request of a client has, so that the client ignores the reply.
+/// A request number that no client uses, so that the client ignores the reply.
 const ABANDONED_REQUEST_NUMBER: u64 = 0;
 
 impl<A: Application> World<A> {
@@ -34,6 +34,7 @@ impl<A: Application> World<A> {
         // Every third client runs in the process of the first node on its list.
         let local_node = client_number.is_multiple_of(3).then_some(client_number % node_count + 1);
         if let Some(local_node) = local_node {
+            // The client's own node is the node in its process.
             nodes.set_own(name_of(local_node));
         }
         let machine = ClientMachine::new(nodes, self.seed.child("client", client_number));
@@ -51,6 +52,7 @@ impl<A: Application> World<A> {
             worker,
             attempt_checker,
             last_command: None,
+            // The client is not paused.
             paused_until: 0,
             wakes_at,
             local_node,
@@ -112,7 +114,8 @@ impl<A: Application> World<A> {
             self.on_program_outcome(attempt, outcome);
             return;
         }
-        if attempt_number > 1 && matches!(outcome, Ok(Reply::Done { .. })) {
+        let is_retry = attempt_number > 1;
+        if is_retry && matches!(outcome, Ok(Reply::Done { .. })) {
             reachable!(self.coverage, Retried);
         }
         let client = &mut self.clients[index_of(client_number)];
@@ -123,7 +126,7 @@ impl<A: Application> World<A> {
         self.drive_client(index_of(client_number));
     }
 
-    /// Runs the worker of a client, handles the outputs of its state machine, and schedules its next timer.
+    /// Runs the worker of a client, handles the outputs of its [`ClientMachine`], and schedules its next timer.
     fn drive_client(&mut self, client_index: usize) {
         let mut worker_wakes_at = self.maybe_pause_and_run_worker(client_index);
         while let Some(output) = self.clients[client_index].machine.poll() {
@@ -166,7 +169,8 @@ impl<A: Application> World<A> {
         request: Request,
     ) {
         let is_in_session = matches!(request, Request::Propose(Proposal::Once { .. }));
-        if attempt_number > 1 && is_in_session {
+        let is_retry = attempt_number > 1;
+        if is_retry && is_in_session {
             reachable!(self.coverage, SentAgain);
         }
         let now = self.client_time();
@@ -176,7 +180,7 @@ impl<A: Application> World<A> {
         self.checkers.record_verdict(verdict);
         let attempt = Attempt::new(client.number, request_number, attempt_number, node);
         client.last_command = is_in_session.then(|| SentCommand { attempt, request: request.clone() });
-        // A client in a process that a lasting fault pauses would be paused, too. So it counts as remote.
+        // If a fault keeps the node's process paused, a client in that process would be paused, too. So it counts as remote.
         let is_local = client.local_node == Some(node) && !self.stays_paused(node);
         let connect_deadline = self.now + IDLE_TIMEOUT;
         self.send_request(Attempt { is_local, ..attempt }, request, connect_deadline);
@@ -186,7 +190,8 @@ impl<A: Application> World<A> {
     fn maybe_duplicate_later(&mut self, attempt: Attempt, request: Request) {
         let shape = &self.scenario.shape;
         let rng = self.choices.stream(Draw::Wait, client_stream_key(attempt.client));
-        if self.now < shape.faults_until * MILLISECOND && rng.chance(1, 6) {
+        let faults_end_at = shape.faults_until * MILLISECOND;
+        if self.now < faults_end_at && rng.chance(1, 6) {
             let node = if rng.chance(1, 2) { attempt.node } else { rng.between(1, shape.nodes + 1) };
             let duplicate = Attempt { request_number: ABANDONED_REQUEST_NUMBER, node, ..attempt };
             let arrives_at = self.now + rng.between(1, 2000) * MILLISECOND;
@@ -198,8 +203,9 @@ impl<A: Application> World<A> {
     fn maybe_pause_and_run_worker(&mut self, client_index: usize) -> u64 {
         let now = self.now;
         let shape = &self.scenario.shape;
+        let faults_end_at = shape.faults_until * MILLISECOND;
         // A run that tests a graceful procedure has no faults.
-        let is_fault_phase = now < shape.faults_until * MILLISECOND && shape.trial != Some(Trial::Graceful);
+        let is_fault_phase = now < faults_end_at && shape.trial != Some(Trial::Graceful);
         let is_work_over = now >= shape.work_until * MILLISECOND;
         let client = &mut self.clients[client_index];
         if is_fault_phase && self.choices.stream(Draw::Wait, client_stream_key(client.number)).chance(1, 300)

@@ -157,7 +157,8 @@ impl Shared {
             let line_start = buffer.len();
             append_line(&mut buffer, partition, record, format)?;
             // If the new line does not fit into the chunk, write the chunk without it. The line begins the next chunk.
-            if line_start > 0 && buffer.len() > PIPE_BUF_BYTES {
+            let has_earlier_lines = line_start > 0;
+            if has_earlier_lines && buffer.len() > PIPE_BUF_BYTES {
                 match self.write_chunk(&buffer[..line_start], chunk_end_offset) {
                     Ok(ChunkOutcome::Written) => {}
                     Ok(ChunkOutcome::Stopped) => return Ok(OutputState::Open),
@@ -202,7 +203,7 @@ impl Shared {
     }
 }
 
-/// Keeps a write error so that the command reports it on exit, and treats the output as closed.
+/// Records a write error so that the command reports it on exit, and treats the output as closed.
 fn close_output_after(error: io::Error) -> OutputState {
     output::record_write_result(Err(error));
     OutputState::Closed
