@@ -154,8 +154,8 @@ impl HostAddresses {
         };
         // If every peer has a route, the routes override the known address. So a restart corrects an address that was derived
         // while the network came up.
-        let has_all_routes = usable_sources_by_peer.len() == self.sources_by_peer.len();
-        if has_all_routes
+        let has_route_to_every_peer = usable_sources_by_peer.len() == self.sources_by_peer.len();
+        if has_route_to_every_peer
             && !common_sources.contains(&known_ip)
             && let Some(routed_ip) = routed_ip
         {

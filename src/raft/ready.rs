@@ -53,7 +53,7 @@ impl Raft {
         while self.raw.has_ready() {
             let mut ready = self.raw.ready();
             let persist = self.prepare_persist(&mut ready);
-            let number = persist.number;
+            let ready_number = persist.number;
             let snapshot_index = persist.snapshot.as_ref().map(|snapshot| snapshot.at.index);
             self.outputs.push_back(Output::Persist(persist));
 
@@ -64,7 +64,7 @@ impl Raft {
             let (heartbeat_responses, messages_after_write) =
                 ready.take_persisted_messages().into_iter().partition(is_heartbeat_response);
             self.output_messages(heartbeat_responses, self.pending_vote_write);
-            self.output_messages(messages_after_write, Some(number));
+            self.output_messages(messages_after_write, Some(ready_number));
             for read_state in ready.take_read_states() {
                 let read_index = LogIndex::new(read_state.index);
                 self.outputs.extend(self.reads.confirm(&read_state.request_ctx, read_index));
@@ -84,7 +84,7 @@ impl Raft {
             if let Some(index) = snapshot_index {
                 // The snapshot's state is already durable and restored. Only the record that names it as the current
                 // snapshot is not. raft-rs may continue, because the caller holds messages back until then.
-                let raft_rs_number = self.outstanding.mark_durable(number);
+                let raft_rs_number = self.outstanding.mark_durable(ready_number);
                 self.raw.on_persist_ready(raft_rs_number);
                 self.raw.advance_apply_to(index.value());
             }
@@ -100,7 +100,7 @@ impl Raft {
     fn prepare_persist(&mut self, ready: &mut raft::Ready) -> Persist {
         let entries: Vec<Entry> = ready.take_entries().into_iter().map(Entry::from_raft).collect();
         let last_entry = entries.last().map(|entry| entry.at);
-        let number = self.outstanding.push(ready.number(), last_entry);
+        let ready_number = self.outstanding.push(ready.number(), last_entry);
         let snapshot = self.installing_snapshot.take();
         if let Some(snapshot) = &snapshot {
             assert_eq!(
@@ -108,15 +108,15 @@ impl Raft {
                 snapshot.at.index.value(),
                 "raft-rs has accepted the snapshot"
             );
-            self.replace_log(number, snapshot);
+            self.replace_log(ready_number, snapshot);
         }
         self.raw.mut_store().append(&entries);
         if !entries.is_empty() {
-            self.pending_append_write = Some(number);
+            self.pending_append_write = Some(ready_number);
         }
         let hard_state = ready.hs().map(hard_state_from_raft);
-        self.track_vote_write(number, hard_state);
-        Persist { number, snapshot, entries, hard_state, must_sync: ready.must_sync() }
+        self.track_vote_write(ready_number, hard_state);
+        Persist { number: ready_number, snapshot, entries, hard_state, must_sync: ready.must_sync() }
     }
 
     /// Queues newly committed entries for output, unless the caller reads them from the log itself.
@@ -129,15 +129,15 @@ impl Raft {
         }
     }
 
-    /// Replaces the log by a snapshot. `number` is the `Ready` that makes the replacement durable.
-    fn replace_log(&mut self, number: ReadyNumber, snapshot: &Snapshot) {
+    /// Replaces the log by a snapshot. `ready_number` is the `Ready` that makes the replacement durable.
+    fn replace_log(&mut self, ready_number: ReadyNumber, snapshot: &Snapshot) {
         // Until the replacement is durable, the reported persisted index must not cover the snapshot or the entries
         // that it replaces.
         let persisted_before = match self.pending_snapshot_record {
             Some(pending) => pending.persisted_before,
             None => LogIndex::new(self.raw.raft.raft_log.persisted).min(self.raw.store().start().index),
         };
-        self.pending_snapshot_record = Some(PendingSnapshotRecord { ready: number, persisted_before });
+        self.pending_snapshot_record = Some(PendingSnapshotRecord { ready: ready_number, persisted_before });
         self.raw.mut_store().reset_to_snapshot(snapshot);
         self.unapplied_changes.retain(|(position, _)| position.index > snapshot.at.index);
         self.outputs.push_back(Output::Membership(snapshot.membership.clone()));
@@ -146,9 +146,9 @@ impl Raft {
     /// Outputs the next committed entries, at most as many as fit into this step.
     pub(super) fn output_committed(&mut self) {
         let remaining_work = apply_work_max() - self.apply_work_in_step;
-        let count = self.committed_queue.len().min(remaining_work).min(ENTRIES_PER_OUTPUT);
-        self.apply_work_in_step += count;
-        self.outputs.push_back(Output::Commit(self.committed_queue.drain(..count).collect()));
+        let entry_count = self.committed_queue.len().min(remaining_work).min(ENTRIES_PER_OUTPUT);
+        self.apply_work_in_step += entry_count;
+        self.outputs.push_back(Output::Commit(self.committed_queue.drain(..entry_count).collect()));
     }
 
     /// Takes back the last entries of an [`Output::Commit`], which were not applied. The next step outputs them again.
@@ -236,29 +236,29 @@ impl Raft {
     }
 
     /// Remembers a `Ready` that changes the term or the vote until it is durable.
-    fn track_vote_write(&mut self, number: ReadyNumber, hard_state: Option<HardState>) {
+    fn track_vote_write(&mut self, ready_number: ReadyNumber, hard_state: Option<HardState>) {
         let Some(hard_state) = hard_state else { return };
         let term_and_vote = TermAndVote { term: hard_state.term, vote: hard_state.vote };
         if term_and_vote != self.term_and_vote {
             self.term_and_vote = term_and_vote;
-            self.pending_vote_write = Some(number);
+            self.pending_vote_write = Some(ready_number);
             self.clock.on_vote_write(self.now);
         }
     }
 
-    /// Outputs messages that may be sent once the `Ready` in `after` is durable, or at once if it is `None`.
-    fn output_messages(&mut self, mut messages: Vec<eraftpb::Message>, after: Option<ReadyNumber>) {
+    /// Outputs messages that may be sent once the `Ready` in `awaited_ready` is durable, or at once if it is `None`.
+    fn output_messages(&mut self, mut messages: Vec<eraftpb::Message>, awaited_ready: Option<ReadyNumber>) {
         messages.sort_by_key(|message| message.to);
         for message in messages {
             if message.get_msg_type() == MessageType::MsgSnapshot {
                 let to = NodeId::new(message.to).expect("raft-rs addresses its messages");
                 // Only a leader sends snapshots, and its messages wait for nothing but its term and vote.
-                let is_term_durable = after.is_none();
+                let is_term_durable = awaited_ready.is_none();
                 self.request_snapshot_transfer(to, is_term_durable);
                 continue;
             }
             let message = Message::from_raft(message);
-            self.outputs.push_back(Output::Send { message, after });
+            self.outputs.push_back(Output::Send { message, after: awaited_ready });
         }
     }
 }

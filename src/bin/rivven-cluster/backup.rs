@@ -365,8 +365,8 @@ fn stopped_node_advice(node_file: &NodeFile) -> Result<String, Failure> {
 
 /// Returns whether the node has the only complete replica of some partition.
 fn has_only_complete_copy(node_file: &NodeFile, metadata: &Metadata) -> bool {
-    let is_other_node_available = |_node| true;
-    metadata.partitions_lost_with(node_file.settings.node_id, is_other_node_available).next().is_some()
+    let is_remaining_node = |_node| true;
+    metadata.partitions_lost_with(node_file.settings.node_id, is_remaining_node).next().is_some()
 }
 
 /// Returns whether the data directory of a node exists, and no process uses it.

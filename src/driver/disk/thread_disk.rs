@@ -118,20 +118,20 @@ impl ThreadDisk {
     fn run_on_storage_thread(
         &self,
         kind: OperationKind,
-        run: impl FnOnce(&Shared, &mut dyn Storage) -> Option<Completion> + Send + 'static,
+        operation: impl FnOnce(&Shared, &mut dyn Storage) -> Option<Completion> + Send + 'static,
     ) {
         let shared = Arc::clone(&self.shared);
-        self.threads.submit(kind, StoreCall { call: Box::new(move |storage| run(&shared, storage)) });
+        self.threads.submit(kind, StoreCall { call: Box::new(move |storage| operation(&shared, storage)) });
     }
 
     /// Queues an operation whose result has a channel of its own. The channel closes if the store has failed.
     fn submit_with_own_channel<T: Send + 'static>(
         &self,
-        run: impl FnOnce(&mut dyn Storage) -> Result<T, StorageError> + Send + 'static,
+        operation: impl FnOnce(&mut dyn Storage) -> Result<T, StorageError> + Send + 'static,
     ) -> oneshot::Receiver<T> {
         let (result_sender, result_receiver) = oneshot::channel();
         self.run_on_storage_thread(OperationKind::Other, move |shared, storage| {
-            if let Ok(value) = shared.perform_non_write(|| run(storage)) {
+            if let Ok(value) = shared.perform_non_write(|| operation(storage)) {
                 let _ = result_sender.send(value);
             }
             None

@@ -162,7 +162,8 @@ impl ReplicaHost {
                 if let Some(replicas) = &self.replicas {
                     changed_partitions.extend(replicas.partitions_of_topic(*topic));
                 }
-                let partition_count = metadata.topic(*topic).map_or(0, |record| record.partitions.len());
+                let partition_count =
+                    metadata.topic(*topic).map_or(0, |topic_metadata| topic_metadata.partitions.len());
                 let topic_partitions =
                     (0..).take(partition_count).map(|number| PartitionId { topic: *topic, number });
                 changed_partitions.extend(topic_partitions.filter(is_assigned_here));
@@ -280,7 +281,7 @@ impl ReplicaHost {
     pub(in crate::node) fn handle_partition_request(
         &mut self,
         cx: &mut Context,
-        id: RequestId,
+        request_id: RequestId,
         sender: Arc<Sender>,
         partition: PartitionId,
         leader_epoch: Option<LeaderEpoch>,
@@ -291,23 +292,23 @@ impl ReplicaHost {
             Ok(()) => {}
             // Clients of earlier releases can decode a denial only as a `Rejection`.
             Err(PartitionRequestError::Denied(reason)) => {
-                return cx.reject_request(id, Rejection::Denied(reason));
+                return cx.reject_request(request_id, Rejection::Denied(reason));
             }
-            Err(error) => return reply_to_partition_request(cx, id, Err(error)),
+            Err(error) => return reply_to_partition_request(cx, request_id, Err(error)),
         }
         let Some(replicas) = &mut self.replicas else {
-            return cx.reject_request(id, Rejection::NoPartitions);
+            return cx.reject_request(request_id, Rejection::NoPartitions);
         };
         if replicas.replica(partition).is_some() {
             if access == TopicAccess::Read {
-                self.readers.single_requests.insert(id, (sender, partition));
+                self.readers.single_requests.insert(request_id, (sender, partition));
             }
-            replicas.handle_ask(cx.now, id, (partition, leader_epoch), request);
+            replicas.handle_ask(cx.now, request_id, (partition, leader_epoch), request);
         } else if cx.raft.is_some() {
             let answer = Err(no_local_replica_error(cx, partition));
-            reply_to_partition_request(cx, id, answer);
+            reply_to_partition_request(cx, request_id, answer);
         } else {
-            cx.reject_request(id, Rejection::NotFormed);
+            cx.reject_request(request_id, Rejection::NotFormed);
         }
     }
 
@@ -315,26 +316,26 @@ impl ReplicaHost {
     pub(in crate::node) fn handle_exchange(
         &mut self,
         cx: &mut Context,
-        id: RequestId,
+        request_id: RequestId,
         sender: Arc<Sender>,
         mut exchange: Exchange,
     ) {
         let Some(replicas) = &mut self.replicas else {
-            return cx.reject_request(id, Rejection::NoPartitions);
+            return cx.reject_request(request_id, Rejection::NoPartitions);
         };
         if cx.raft.is_none() {
-            return cx.reject_request(id, Rejection::NotFormed);
+            return cx.reject_request(request_id, Rejection::NotFormed);
         }
         exchange.session = internal_exchange_session(cx, &sender, exchange.session);
         let check_access = |addressed: &Addressed| {
             let access = TopicAccess::of_question(&addressed.question);
             check_record_access(cx, &sender, access, addressed.partition)
         };
-        let is_accepted = replicas.handle_exchange(cx.now, id, exchange, check_access);
+        let is_accepted = replicas.handle_exchange(cx.now, request_id, exchange, check_access);
         if is_accepted {
-            self.readers.exchanges.insert(id, sender);
+            self.readers.exchanges.insert(request_id, sender);
         } else {
-            cx.reject_request(id, Rejection::Busy);
+            cx.reject_request(request_id, Rejection::Busy);
         }
     }
 
@@ -437,9 +438,9 @@ fn must_propose_cluster_id(cx: &Context) -> bool {
 
 /// Returns the epoch under which this process is registered in the metadata, if it is.
 pub(super) fn own_node_epoch(cx: &Context) -> Option<NodeEpoch> {
-    let record = cx.metadata().node(cx.config.id)?;
-    let is_this_process = record.token == cx.own_listing().token && record.boot == cx.boot;
-    is_this_process.then_some(record.epoch)
+    let registration = cx.metadata().node(cx.config.id)?;
+    let is_this_process = registration.token == cx.own_listing().token && registration.boot == cx.boot;
+    is_this_process.then_some(registration.epoch)
 }
 
 /// Proposes ISR changes to the controller. Returns whether they were sent, which needs a leader. Replicas propose a change again if it is lost.
@@ -460,11 +461,11 @@ fn propose_alterations(
 fn no_local_replica_error(cx: &Context, id: PartitionId) -> PartitionRequestError {
     match cx.metadata().partition(id) {
         None => PartitionRequestError::PartitionUnknown(id),
-        Some(record) => PartitionRequestError::NotLeader {
-            leader: record.leader,
+        Some(partition) => PartitionRequestError::NotLeader {
+            leader: partition.leader,
             // `reply_to_partition_request` fills this in.
             address: None,
-            epoch: record.leader_epoch,
+            epoch: partition.leader_epoch,
         },
     }
 }
@@ -472,31 +473,31 @@ fn no_local_replica_error(cx: &Context, id: PartitionId) -> PartitionRequestErro
 /// Adds the leader's address to an answer, and sends it.
 fn reply_to_partition_request(
     cx: &mut Context,
-    id: RequestId,
+    request_id: RequestId,
     mut answer: Result<Answer, PartitionRequestError>,
 ) {
     if let Err(PartitionRequestError::NotLeader { leader: Some(leader), address, .. }) = &mut answer {
-        let registered_address = cx.metadata().node(*leader).map(|record| record.address.clone());
+        let registered_address = cx.metadata().node(*leader).map(|registration| registration.address.clone());
         *address = registered_address.or_else(|| cx.address_of(*leader));
     }
     let reply = Reply::Told(answer);
     let record_bytes = reply.bulk();
     if record_bytes > 0 {
         // A reply with records is queued, because each turn may send only a limited number of bytes.
-        return cx.replies.push(id, ReadRequest::Answered(Box::new(reply)));
+        return cx.replies.push(request_id, ReadRequest::Answered(Box::new(reply)));
     }
-    cx.reply(id, reply);
+    cx.reply(request_id, reply);
 }
 
 /// Sends the replies to exchanges without queuing them. Their size is limited already, because the bytes of records count
 /// against [`REPLICAS_PER_TURN`].
 fn answer_exchanges(cx: &mut Context, replicas: &mut Replicas, readers: &mut WaitingReaders) {
     loop {
-        let may_read = |id: RequestId, partition: PartitionId| {
-            readers.exchanges.get(&id).is_some_and(|sender| may_still_read(cx, sender, partition))
+        let may_read = |request_id: RequestId, partition: PartitionId| {
+            readers.exchanges.get(&request_id).is_some_and(|sender| may_still_read(cx, sender, partition))
         };
-        let Some((id, exchange_reply)) = replicas.poll_exchange_reply(may_read) else { break };
-        readers.exchanges.remove(&id);
-        cx.reply(id, cx.encode_node_reply(&NodeReply::Exchanged(&exchange_reply)));
+        let Some((request_id, exchange_reply)) = replicas.poll_exchange_reply(may_read) else { break };
+        readers.exchanges.remove(&request_id);
+        cx.reply(request_id, cx.encode_node_reply(&NodeReply::Exchanged(&exchange_reply)));
     }
 }

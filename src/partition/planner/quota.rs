@@ -109,14 +109,14 @@ pub(super) fn for_replicas(table: &PlacementTable<'_>) -> Quotas {
     let recipients_by_rack: Vec<Vec<Recipient>> =
         table.racks.iter().map(|rack| rack.recipients.iter().map(recipient_of).collect()).collect();
     let mut racks_within_limit: Vec<usize> = (0..table.racks.len()).collect();
-    let mut undistributed = limits.total;
+    let mut undistributed_load = limits.total;
     let mut final_shares = Vec::new();
     // A rack whose share exceeds its limit gets exactly the limit. The others share the rest, which increases their
     // shares.
     loop {
         let recipients: Vec<Recipient> =
             racks_within_limit.iter().flat_map(|rack| &recipients_by_rack[*rack]).copied().collect();
-        let tentative_shares = exact_shares(&recipients, undistributed);
+        let tentative_shares = exact_shares(&recipients, undistributed_load);
         let exceeds_limit = |rack: &usize| {
             let rack_shares: Vec<&Share> =
                 tentative_shares.iter().filter(|share| share.recipient.rack == *rack).collect();
@@ -128,7 +128,7 @@ pub(super) fn for_replicas(table: &PlacementTable<'_>) -> Quotas {
         };
         let rack = racks_within_limit.remove(position);
         final_shares.extend(exact_shares(&recipients_by_rack[rack], limits.by_rack[rack]));
-        undistributed -= limits.by_rack[rack];
+        undistributed_load -= limits.by_rack[rack];
     }
     round_shares(&table.load, &final_shares, limits.total, Some(&limits.by_rack))
 }
@@ -186,7 +186,7 @@ struct ReplicaLimits {
 impl ReplicaLimits {
     fn of(table: &PlacementTable<'_>) -> ReplicaLimits {
         let mut movable_count = 0;
-        let mut per_node = 0;
+        let mut node_limit = 0;
         // Each rack can take equally many replicas of all rows of one shape, so those rows are processed together.
         let mut row_count_by_shape = SortedMap::new();
         // The room in each rack that replicas on unavailable nodes use up.
@@ -195,7 +195,7 @@ impl ReplicaLimits {
             let shape = RowShape::of(table, row);
             movable_count += u64::from(shape.movable_count);
             if shape.movable_count > 0 {
-                per_node += 1;
+                node_limit += 1;
             }
             *row_count_by_shape.entry(shape).or_insert(0) += 1;
             let mut unavailable_by_rack = SortedMap::new();
@@ -215,12 +215,12 @@ impl ReplicaLimits {
             let limit_by_rows = room_by_shape.sum::<u64>() - lost_room_by_rack[rack];
             let recipients = &table.racks[rack].recipients;
             let limit_by_nodes: u64 =
-                recipients.iter().map(|node| table.node(*node).capacity.min(per_node)).sum();
+                recipients.iter().map(|node| table.node(*node).capacity.min(node_limit)).sum();
             limit_by_rows.min(limit_by_nodes)
         };
-        let by_rack: Vec<u64> = (0..table.racks.len()).map(limit_of_rack).collect();
-        let total = movable_count.min(by_rack.iter().sum());
-        ReplicaLimits { total, per_node, by_rack }
+        let rack_limits: Vec<u64> = (0..table.racks.len()).map(limit_of_rack).collect();
+        let distributable_count = movable_count.min(rack_limits.iter().sum());
+        ReplicaLimits { total: distributable_count, per_node: node_limit, by_rack: rack_limits }
     }
 }
 
@@ -263,7 +263,7 @@ struct Share {
 
 /// Returns the share of each node in `total_load`, by weight, up to the maximum that it can take.
 fn exact_shares(recipients: &[Recipient], total_load: u64) -> Vec<Share> {
-    let mut is_full = vec![false; recipients.len()];
+    let mut is_full_by_index = vec![false; recipients.len()];
     // The load and the weight of the nodes that are not full.
     let mut remaining_load = u128::from(total_load);
     let mut remaining_weight = recipients.iter().map(|recipient| u128::from(recipient.weight)).sum();
@@ -272,21 +272,21 @@ fn exact_shares(recipients: &[Recipient], total_load: u64) -> Vec<Share> {
         let exceeds_max = |recipient: &Recipient| {
             remaining_load * u128::from(recipient.weight) > u128::from(recipient.load_max) * remaining_weight
         };
-        let newly_full: Vec<usize> = (0..recipients.len())
-            .filter(|index| !is_full[*index] && exceeds_max(&recipients[*index]))
+        let newly_full_indexes: Vec<usize> = (0..recipients.len())
+            .filter(|index| !is_full_by_index[*index] && exceeds_max(&recipients[*index]))
             .collect();
-        if newly_full.is_empty() {
+        if newly_full_indexes.is_empty() {
             break;
         }
-        for index in newly_full {
-            is_full[index] = true;
+        for index in newly_full_indexes {
+            is_full_by_index[index] = true;
             remaining_load = remaining_load.saturating_sub(u128::from(recipients[index].load_max));
             remaining_weight -= u128::from(recipients[index].weight);
         }
     }
     let share_of = |index: usize| {
         let recipient = recipients[index];
-        if is_full[index] {
+        if is_full_by_index[index] {
             return Share { recipient, whole: recipient.load_max, remainder: 0, denominator: 1 };
         }
         let numerator = remaining_load * u128::from(recipient.weight);
@@ -332,14 +332,14 @@ fn round_shares(
         share_ceil: load_by_node.to_vec(),
     };
     let mut quota_by_rack = SortedMap::new();
-    let mut undistributed = total_load;
+    let mut undistributed_load = total_load;
     for share in shares {
         let node = to_usize(share.recipient.node);
         quotas.share_floor[node] = share.whole;
         quotas.share_ceil[node] = if share.remainder > 0 { share.whole + 1 } else { share.whole };
         quotas.quota[node] = share.whole;
         *quota_by_rack.entry(share.recipient.rack).or_insert(0) += share.whole;
-        undistributed -= share.whole;
+        undistributed_load -= share.whole;
     }
     let mut fractional_shares: Vec<&Share> = shares.iter().filter(|share| share.remainder > 0).collect();
     fractional_shares.sort_by_key(|share| RoundingRank {
@@ -353,10 +353,10 @@ fn round_shares(
         let Recipient { node, rack, .. } = share.recipient;
         let rack_quota = quota_by_rack.get_mut(&rack).expect("each recipient was counted");
         let rack_has_room = rack_limits.is_none_or(|limits| *rack_quota < limits[rack]);
-        if undistributed > 0 && rack_has_room {
+        if undistributed_load > 0 && rack_has_room {
             quotas.quota[to_usize(node)] += 1;
             *rack_quota += 1;
-            undistributed -= 1;
+            undistributed_load -= 1;
         }
     }
     quotas

@@ -486,22 +486,22 @@ fn member_identity(config: &SwimConfig, environment: &Environment) -> Result<Mem
 
 /// Returns `config.timing`, overridden by `protocol_period_ms` and `suspect_timeout_ms` unless they have their defaults.
 fn effective_timing(config: &SwimConfig) -> Timing {
-    let mut requested = config.timing;
+    let mut requested_timing = config.timing;
     if config.suspect_timeout_ms != SUSPECT_TIMEOUT_UNSET {
-        requested.suspicion_min = Some(Duration::from_millis(config.suspect_timeout_ms));
+        requested_timing.suspicion_min = Some(Duration::from_millis(config.suspect_timeout_ms));
     }
-    let effective = apply_protocol_period(requested, Duration::from_millis(config.protocol_period_ms));
+    let effective = apply_protocol_period(requested_timing, Duration::from_millis(config.protocol_period_ms));
 
-    let has_custom_period = requested.period != Timing::LAN.period;
-    if has_custom_period && requested.period != effective.period {
+    let has_custom_period = requested_timing.period != Timing::LAN.period;
+    if has_custom_period && requested_timing.period != effective.period {
         tracing::warn!(
             "`timing.period` is {:?}, but `protocol_period_ms` makes it {:?}",
-            requested.period,
+            requested_timing.period,
             effective.period
         );
     }
-    let has_custom_probe_timeout = requested.probe_timeout != Timing::LAN.probe_timeout;
-    if has_custom_probe_timeout && requested.probe_timeout != effective.probe_timeout {
+    let has_custom_probe_timeout = requested_timing.probe_timeout != Timing::LAN.probe_timeout;
+    if has_custom_probe_timeout && requested_timing.probe_timeout != effective.probe_timeout {
         tracing::warn!(
             "`timing.probe_timeout` is lowered to {:?}, which is half of the period",
             effective.probe_timeout

@@ -108,10 +108,11 @@ impl Phases {
         workload: &WorldHandle,
         checkers: &mut Checkers,
     ) {
-        if let Some(goal) = workload.operator_goal() {
+        if let Some(condition) = workload.operator_goal() {
             self.is_awaiting_operator = true;
             if now >= shape.quorum_until {
-                checkers.record_violation(Rule::Procedures, format!("an operator still waits until {goal}"));
+                checkers
+                    .record_violation(Rule::Procedures, format!("an operator still waits until {condition}"));
             }
             return;
         }
@@ -170,10 +171,10 @@ impl Phases {
         if self.is_settled {
             return None;
         }
-        let health_complaint =
+        let health_problem =
             checkers.describe_health_problem(Duration::from_millis(shape.work_until), remaining_nodes);
         if shape.is_monitored
-            && let Some(description) = health_complaint
+            && let Some(description) = health_problem
         {
             return Some(Obstacle { rule: Rule::Health, description });
         }

@@ -189,13 +189,15 @@ impl Plan {
         if ends_too_late || self.windows.iter().any(|planned| windows_conflict(planned, &window)) {
             return;
         }
-        let extended_plan = self.windows.iter().chain([&window]);
-        let lost_voter_count = lost_voter_count_max(extended_plan.clone());
-        let remaining_voter_count = to_usize(self.initial_voter_count).saturating_sub(lost_voter_count);
+        let extended_windows = self.windows.iter().chain([&window]);
+        let removed_voter_count = lost_voter_count_max(extended_windows.clone());
+        let remaining_voter_count = to_usize(self.initial_voter_count).saturating_sub(removed_voter_count);
         if window.fault.kind().reduces_voter_count() && remaining_voter_count < 2 {
             return;
         }
-        if damaged_nodes(extended_plan).len() > minority_size(self.initial_voter_count, lost_voter_count) {
+        if damaged_nodes(extended_windows).len()
+            > minority_size(self.initial_voter_count, removed_voter_count)
+        {
             return;
         }
         self.windows.push(window);
@@ -286,9 +288,9 @@ fn draw_duration_ms(rng: &mut Stream, kind: FaultKind) -> u64 {
     rng.between(DURATION_MIN_MS, duration_max_ms)
 }
 
-/// Returns the size of the largest minority of the initial voters that remain when `lost_voter_count` of them are removed or demoted.
-pub(crate) fn minority_size(initial_voter_count: u64, lost_voter_count: usize) -> usize {
-    let remaining_voter_count = to_usize(initial_voter_count).saturating_sub(lost_voter_count);
+/// Returns the size of the largest minority of the initial voters that remain when `removed_voter_count` of them are removed or demoted.
+pub(crate) fn minority_size(initial_voter_count: u64, removed_voter_count: usize) -> usize {
+    let remaining_voter_count = to_usize(initial_voter_count).saturating_sub(removed_voter_count);
     remaining_voter_count.saturating_sub(1) / 2
 }
 

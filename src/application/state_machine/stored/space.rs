@@ -247,13 +247,13 @@ impl Space {
     /// Returns whether the space was that low.
     pub(super) fn release_ballast_if_needed(&mut self) -> bool {
         self.measure();
-        let is_needed = self.free_bytes.is_some_and(|free_bytes| free_bytes < self.reserve_bytes / 2);
-        if is_needed {
+        let is_space_critical = self.free_bytes.is_some_and(|free_bytes| free_bytes < self.reserve_bytes / 2);
+        if is_space_critical {
             // A node works without the ballast, and the database notices a failing disk by itself.
             let _ = self.directory().and_then(|directory| directory.remove(BALLAST_FILE));
             self.measure();
         }
-        is_needed
+        is_space_critical
     }
 
     /// Writes the next part of the ballast, if the disk may fill but still has space.

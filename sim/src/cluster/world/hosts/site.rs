@@ -80,34 +80,34 @@ impl Site {
     }
 
     /// Begins or ends a fault. That suffices for network faults and slow syncs. The caller has to apply all others.
-    pub(crate) fn toggle_fault(&self, now_millis: u64, window: &Window, begins: bool) {
-        let record = Record::Fault { id: window.id, fault: &window.fault, begins };
+    pub(crate) fn toggle_fault(&self, now_millis: u64, window: &Window, is_start: bool) {
+        let record = Record::Fault { id: window.id, fault: &window.fault, begins: is_start };
         lock(&self.trace).record(now_millis * MILLISECOND, &record);
-        lock(&self.network_faults).set_active(window, begins);
-        lock(&self.node_faults).set_active(window, begins);
+        lock(&self.network_faults).set_active(window, is_start);
+        lock(&self.node_faults).set_active(window, is_start);
     }
 
-    /// Opens the disk of the node with the ID `node` on `host`, and passes the durable state to the checkers.
+    /// Opens the disk of the node with the ID `node_id` on `host`, and passes the durable state to the checkers.
     pub(crate) fn open_disk(
         &self,
         host: u64,
-        node: u64,
+        node_id: u64,
         hardware: &Hardware,
     ) -> Result<Durable, StorageError> {
         let mut disk = lock(&hardware.disk);
         let was_misdirection_armed = disk.disk_faults().misdirects_by.is_some();
-        let opened = disk.open(&store_owner(node));
+        let opened = disk.open(&store_owner(node_id));
         // Opening a store writes to it, and the write that is misdirected clears the fault.
         if was_misdirection_armed && disk.disk_faults().misdirects_by.is_none() {
             lock(&self.node_faults).count_effect(host, FaultKind::Misdirection);
-            lock(&self.checkers).mark_damaged(node);
+            lock(&self.checkers).mark_damaged(node_id);
         }
         let durable = opened?;
         if starts_after_quarantine(&durable) {
-            lock(&self.checkers).on_start_after_quarantine(node);
+            lock(&self.checkers).on_start_after_quarantine(node_id);
             reachable!(lock(&self.coverage), StoreSetAside);
         } else {
-            lock(&self.checkers).on_start(node, &durable);
+            lock(&self.checkers).on_start(node_id, &durable);
         }
         Ok(durable)
     }

@@ -293,7 +293,7 @@ impl<A: Application> World<A> {
     /// Replaces every running node by a copy that is decoded from its encoded image. The copy must behave the same,
     /// down to each record of the trace. Returns the total length of the images in bytes.
     pub fn round_trip_nodes(&mut self) -> usize {
-        let _knobs = self.knobs.enter();
+        let _knobs_guard = self.knobs.enter();
         let processes = self
             .hosts
             .iter_mut()
@@ -305,7 +305,7 @@ impl<A: Application> World<A> {
     /// Returns the flight recording of each running node since the last call. A node that was not being recorded gets a ring
     /// buffer from `new_ring`, and is recorded from now on.
     fn take_flight_recordings(&mut self, new_ring: impl Fn() -> Ring) -> Vec<Tape> {
-        let _knobs = self.knobs.enter();
+        let _knobs_guard = self.knobs.enter();
         let processes = self
             .hosts
             .iter_mut()
@@ -354,7 +354,7 @@ impl<A: Application> World<A> {
         self.now = at;
         self.event_count += 1;
         self.checkers.set_time(at);
-        let _knobs = self.knobs.enter();
+        let _knobs_guard = self.knobs.enter();
         self.dispatch(event);
         true
     }

@@ -150,8 +150,8 @@ async fn propose_in_session(
     session: &mut Option<ClientSession>,
     session_lifetime: Duration,
 ) -> Result<Committed, ClientError> {
-    let open_session = match session.take() {
-        Some(open_session) => open_session,
+    let current_session = match session.take() {
+        Some(current_session) => current_session,
         None => match client.open_session(session_lifetime).await {
             Ok(new_session) => new_session,
             // It is unknown whether the session was opened, but the command was certainly not executed.
@@ -159,9 +159,9 @@ async fn propose_in_session(
             Err(error) => return Err(error),
         },
     };
-    let proposal_result = open_session.propose(command).await;
+    let proposal_result = current_session.propose(command).await;
     if proposal_result != Err(ClientError::SessionExpired) {
-        *session = Some(open_session);
+        *session = Some(current_session);
     }
     proposal_result
 }
