@@ -36,6 +36,7 @@ use crate::node::Reply;
 #[derive(Clone, Debug)]
 #[doc(alias = "SequenceNumbers")]
 pub struct Numbers {
+    /// ID of the session.
     session: LogIndex,
     next_number: u64,
     /// Numbers that were assigned and not released yet.
@@ -93,7 +94,9 @@ impl Numbers {
         }
         self.next_number += 1;
         self.in_flight.insert(number);
-        self.pending_retry = is_retry.then_some(number);
+        if is_retry {
+            self.pending_retry = Some(number);
+        }
         Ok(Some(number))
     }
 
@@ -141,6 +144,7 @@ impl Numbers {
             return Ok(None);
         }
         if self.highest_answered < number {
+            // No later command was answered, so nothing shows that the session is still alive.
             return Err(ClientError::SessionExpired);
         }
         // A later command was answered, so the session is alive and has only evicted this answer.
@@ -199,6 +203,7 @@ impl Numbers {
 
     /// Returns how many answers the session caches if none is longer than the longest so far.
     fn answer_cache_capacity(&self) -> u64 {
+        // The longest answer has 0 bytes before the first one arrives.
         let bytes_per_answer = self.longest_answer_bytes.max(1);
         // The simulator can lower this limit.
         let answers_max = Knob::SessionAnswers.or(ANSWERS_MAX);

@@ -13,7 +13,7 @@
 //!
 //! ```text
 //!   primary   tasks ─ write ─ tasks ─ write on a hung disk ───────────── tasks
-//!   standby                           ├─ TAKEOVER ─┤ tasks ───────────┘
+//!   standby                           ├── delay ───┤ tasks ───────────┘
 //! ```
 //!
 //! The standby thread wakes up once per `TAKEOVER_DELAY` while there are such writes, and not at all otherwise.
@@ -51,7 +51,7 @@ pub(super) type BlockingWork = Box<dyn FnOnce() -> DeliverResult>;
 pub(super) type DeliverResult = Box<dyn FnOnce()>;
 
 thread_local! {
-    /// Wakes the loop of the primary thread. `None` on other threads, and while deferred work is pending.
+    /// Lets [`try_defer`] wake the loop of the primary thread. `None` on other threads, and while deferred work is pending.
     static PRIMARY_WAKER: RefCell<Option<Waker>> = const { RefCell::new(None) };
     /// The work that the primary thread does next, outside of the runtime.
     static DEFERRED_WORK: RefCell<Option<BlockingWork>> = const { RefCell::new(None) };
@@ -115,6 +115,7 @@ fn run_to_completion(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Re
         Arc::new(Builder::new_current_thread().event_interval(EVENT_INTERVAL).enable_all().build()?);
     let coordinator = Arc::new(ThreadCoordinator::default());
     let task = runtime.spawn(future);
+    // A second task awaits the first, so that both threads also return if the future panics.
     let task_coordinator = Arc::clone(&coordinator);
     let (result_sender, result_receiver) = mpsc::channel();
     runtime.spawn(async move {
@@ -137,7 +138,7 @@ fn run_to_completion(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Re
         runtime.shutdown_background();
     }
     match result_receiver.try_recv() {
-        Ok(Err(error)) if error.is_panic() => panic::resume_unwind(error.into_panic()),
+        Ok(Err(join_error)) if join_error.is_panic() => panic::resume_unwind(join_error.into_panic()),
         Ok(_) | Err(_) => Ok(()),
     }
 }
@@ -154,7 +155,9 @@ struct ThreadCoordinator {
 struct State {
     /// Whether the primary thread has left the runtime to do blocking work.
     is_primary_blocked: bool,
-    /// Time at which the primary thread last left the runtime. `None` while the standby thread sleeps without a timeout.
+    /// Time at which the primary thread last left the runtime.
+    ///
+    /// The standby thread resets it to `None` before it sleeps without a timeout, so that the primary thread knows to wake it.
     last_blocked_at: Option<Instant>,
     /// Whether the future has completed.
     is_finished: bool,
@@ -215,7 +218,7 @@ impl ThreadCoordinator {
         }
     }
 
-    /// Waits until the primary thread has blocked for [`TAKEOVER_DELAY`]. Returns `false` when the future has completed.
+    /// Returns `true` once the primary thread has blocked for [`TAKEOVER_DELAY`], or `false` once the future has completed.
     fn wait_for_takeover(&self) -> bool {
         let mut state = lock(&self.state);
         while !state.is_finished {

@@ -44,6 +44,14 @@ impl Leadership {
     pub fn fencing_token(&self) -> Option<Term> {
         self.token
     }
+
+    fn from_node<S: StateMachine>(node: &Node<S>) -> Leadership {
+        // A node has no Raft soft state before it is a member.
+        let Some(SoftState { role, term, leader }) = node.standing() else { return Leadership::default() };
+        let is_established_leader =
+            role == Role::Leader && node.halted().is_none() && node.has_committed_in_its_term();
+        Leadership { term, leader, token: is_established_leader.then_some(term) }
+    }
 }
 
 /// Watch channels for the state of the cluster, as one node sees it. Clones receive the same values.
@@ -79,17 +87,8 @@ pub fn watched() -> (Watcher, Watched) {
     (Watcher { leadership, members, metadata }, watched)
 }
 
-impl Leadership {
-    fn from_node<S: StateMachine>(node: &Node<S>) -> Leadership {
-        // A node has no Raft soft state before it is a member.
-        let Some(SoftState { role, term, leader }) = node.standing() else { return Leadership::default() };
-        let is_established_leader =
-            role == Role::Leader && node.halted().is_none() && node.has_committed_in_its_term();
-        Leadership { term, leader, token: is_established_leader.then_some(term) }
-    }
-}
-
 impl<S: StateMachine> Observer<S> for Watcher {
+    /// Runs after the driver has drained the node's outputs.
     fn settled(&mut self, _now: Instant, node: &Node<S>) {
         let leadership = Leadership::from_node(node);
         self.leadership.send_if_modified(|current| {

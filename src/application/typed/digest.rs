@@ -13,7 +13,7 @@ use crate::base::sorted_map::SortedMap;
 /// Maps the digest of each field's name to the digest of that field's value.
 pub(super) type FieldDigests = SortedMap<Digest, Digest>;
 
-/// Stands for the name of the only field of a value that has no named fields.
+/// The key in [`FieldDigests`] for a value without named fields, which counts as one field.
 const UNNAMED_FIELD: Digest = Digest(0);
 
 /// The hash of CBOR's null, which encodes `None` and `()`.

@@ -35,7 +35,7 @@ pub(in crate::node) struct DecodedSnapshot {
 pub(in crate::node) struct Jobs {
     /// The job of the snapshot in progress, until the driver takes it. [`Frozen`] wraps a closure that returns bytes.
     pub(in crate::node) waiting_snapshot_job: Option<Frozen>,
-    /// Jobs on copies of the state that wait for the driver.
+    /// Other jobs that wait for the driver, such as exports and audits. Each works on a copy of the state.
     pub(in crate::node) background: VecDeque<Work>,
     /// The database of a state machine that keeps its state on disk.
     pub(in crate::node) database: Option<DatabaseHandle>,
@@ -45,11 +45,11 @@ pub(in crate::node) struct Jobs {
     pending_checksum: Arc<OnceLock<u64>>,
     /// Checksum of the latest snapshot, if it has been computed.
     latest_checksum: Option<u64>,
-    /// The snapshot that the last assembly job has decoded.
+    /// The snapshot that the last job of [`Jobs::queue_assembly`] has decoded.
     decoded_snapshot: Arc<Mutex<Option<DecodedSnapshot>>>,
-    /// The reason why the last build job has failed.
+    /// The reason why the last job of [`Jobs::queue_build`] has failed.
     build_error: Arc<OnceLock<String>>,
-    /// Values that the next job drops.
+    /// Values that are expensive to free. The next snapshot job drops them.
     garbage: Vec<Box<dyn Send>>,
 }
 
@@ -125,7 +125,7 @@ impl Jobs {
         lock(&self.decoded_snapshot).take()
     }
 
-    /// Keeps a value for the next job to drop.
+    /// Keeps a value for the next snapshot job to drop.
     pub(in crate::node) fn discard(&mut self, value: impl Send + 'static) {
         self.garbage.push(Box::new(value));
     }
@@ -140,7 +140,7 @@ impl Jobs {
         self.latest_checksum = core::mem::take(&mut self.pending_checksum).get().copied();
     }
 
-    /// Returns the checksum of the latest snapshot. If it is not cached, computes it from `latest_snapshot`, that snapshot's bytes.
+    /// Returns the checksum of the latest snapshot. If it is not cached, computes it from the bytes in `latest_snapshot`.
     pub(in crate::node) fn latest_checksum(&mut self, latest_snapshot: &[u8]) -> u64 {
         *self.latest_checksum.get_or_insert_with(|| {
             effort::spend(to_u64(latest_snapshot.len() / HASHED_BYTES_PER_UNIT));
@@ -160,14 +160,18 @@ pub(in crate::node) fn assemble(chunks: Vec<Bytes>, checksum: u64) -> Option<Byt
 
 /// Decodes a snapshot. Errors are dropped: the node then decodes the snapshot itself, and reports the error.
 fn decode(snapshot: &[u8], decoder: Decoder, supported_versions: &Rules) -> Option<DecodedSnapshot> {
-    if let Some(active_version) = ClusterState::rules_in(snapshot).ok()?
+    // The version of the application that was active when the snapshot was taken, if the log had named one.
+    let active_version = ClusterState::rules_in(snapshot).ok()?;
+    if let Some(active_version) = active_version
         && supported_versions.check(&active_version).is_err()
     {
         return None;
     }
     let (cluster_state, machine_bytes) = ClusterState::restore(snapshot).ok()?;
-    let decode_result = catch_panic(|| decoder.decode(cluster_state.version(), machine_bytes)).ok()?;
-    let machine_state = decode_result.ok()?;
+    let Ok(Ok(machine_state)) = catch_panic(|| decoder.decode(cluster_state.version(), machine_bytes)) else {
+        // The decoder has panicked or failed.
+        return None;
+    };
     Some(DecodedSnapshot { cluster_state, machine_state })
 }
 

@@ -188,7 +188,7 @@ pub struct Extent {
     pub durable: Offset,
     /// Offset before which the deletion of records is durable.
     durable_start: Offset,
-    /// Number of truncations and restarts so far. It invalidates the reads and the [`Mark`]s from before the last one.
+    /// Number of times that the log was truncated or discarded. Each invalidates the earlier reads and [`Mark`]s.
     truncations: u64,
     /// Whether the log was discarded by an [`Effect::Restart`] that is not durable yet, so the disk may still have the old log.
     is_restarted: bool,
@@ -259,10 +259,11 @@ pub struct Replica {
     settings: Settings,
     view: View,
     role: Role,
-    /// For each ISR member that never fetched in the last epochs that this replica led, the total length of those epochs. It
-    /// shortens that member's lag timeout.
+    /// How long each ISR member has gone without a fetch, summed over the last leader epochs of this replica. The time counts
+    /// against that member's lag timeout.
     #[serde(default)]
     silent_times: SortedMap<NodeId, Duration>,
+    /// Offsets of the local log.
     log: Extent,
     epochs: Epochs,
     high_watermark: Offset,
@@ -373,9 +374,11 @@ impl Replica {
         self.update_role(now, is_partition_epoch_new);
     }
 
+    /// Becomes leader, follower or idle, as the current view demands.
     fn update_role(&mut self, now: Instant, is_partition_epoch_new: bool) {
         let partition = &self.view.partition;
-        if self.view.session(self.own) != Some(self.session) {
+        let is_process_registered = self.view.session(self.own) == Some(self.session);
+        if !is_process_registered {
             // Either another process has registered as this node, or the view is older than this session. An old view may
             // not list this replica yet, so the replica is not removed.
             self.step_down();
@@ -422,6 +425,7 @@ impl Replica {
         if mark.truncations != self.log.truncations {
             return;
         }
+        // The mark is from after the last `Effect::Restart`, so the disk no longer has the old log.
         self.log.is_restarted = false;
         let is_already_durable = mark.start <= self.log.durable_start && mark.end <= self.log.durable;
         if is_already_durable {

@@ -4,7 +4,10 @@
 //! before its offset, and then for the commit of the deletion.
 //!
 //! A request arrives alone, or in an [exchange](super::exchange) of a client's session. In an exchange, its answer goes through
-//! the session's [mailbox](super::mailboxes), and its read is queued until the client has granted enough bytes.
+//! the session's [mailbox](super::mailboxes), and its read is queued until the client has granted enough bytes. Such a read
+//! gets its *turn* when it leaves that queue.
+//!
+//! Inserting a partition into `touched` schedules it for processing, which looks at its waiting consumers again.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -46,9 +49,11 @@ impl Replicas {
         if is_in_exchange {
             waiting_max = waiting_max.saturating_mul(EXCHANGE_LIMIT_FACTOR);
         } else {
-            waiting_count = waiting_count.saturating_sub(self.mailboxes.unanswered_count());
+            let in_exchanges_count = self.mailboxes.unanswered_count();
+            waiting_count = waiting_count.saturating_sub(in_exchanges_count);
         }
-        if waiting_count + self.reads.len() >= waiting_max {
+        let disk_read_count = self.reads.len();
+        if waiting_count + disk_read_count >= waiting_max {
             return Err(PartitionRequestError::Busy);
         }
         let hosted = self
@@ -179,7 +184,8 @@ impl Replicas {
         // A deletion only needs to know whether a batch begins at its offset. If the record there is unreadable, it reads the
         // previous record instead, and checks whether that batch ends at the offset.
         if let Some(consumer) = consumer
-            && consumer.condition == WaitCondition::BatchBoundary(consumer.consume.from)
+            && let WaitCondition::BatchBoundary(deletion_offset) = consumer.condition
+            && consumer.consume.from == deletion_offset
         {
             consumer.consume.from = Offset::new(consumer.consume.from.value().saturating_sub(1));
             self.touched.insert(partition_id);
@@ -238,7 +244,7 @@ impl Replicas {
             let is_high_watermark_unknown = hosted.replica.latest() == Err(OffsetError::NotAvailable);
             let answer = match consumer.condition {
                 WaitCondition::BatchBoundary(_) => Err(PartitionRequestError::NotAvailable),
-                // Report the cause if it is known: a new leader, or too small an ISR.
+                // A deletion commits like a write, so report what would reject a write: a new leader, or too small an ISR.
                 WaitCondition::DeletionCommit(_) => match hosted.replica.check_can_produce(Acks::All) {
                     Ok(()) => Err(PartitionRequestError::TimedOut),
                     Err(error) => Err(error.into()),
@@ -288,6 +294,7 @@ impl Replicas {
         partition_id: PartitionId,
         start: Offset,
     ) -> Result<Answer, PartitionRequestError> {
+        // The end of the range is capped, so the answer has the real high watermark.
         let unbounded_end = Offset::new(u64::MAX);
         self.offsets_with_range(partition_id, start..unbounded_end)
     }
@@ -345,7 +352,8 @@ impl Hosted {
         let high_watermark = replica.high_watermark();
         let is_before_start = consume.from < start;
         // Only an established leader knows that nothing is committed beyond its high watermark.
-        let is_beyond_end = consume.from > high_watermark && replica.latest().is_ok();
+        let is_established_leader = replica.latest().is_ok();
+        let is_beyond_end = consume.from > high_watermark && is_established_leader;
         match condition {
             WaitCondition::DeletionCommit(_) => Ok(()),
             // Retention has deleted the records while the boundary was being read. A retry finds nothing to delete.

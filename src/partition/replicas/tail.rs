@@ -1,8 +1,8 @@
 //! The in-memory cache of the most recent batches, which serves followers and consumers that are caught up.
 //!
 //! ```text
-//!   Tail of a log    batch 4 ─ batch 7 ─ batch 8      the batches of all logs get sequence numbers,
-//!   Tails            … 4 ─ 5 ─ 6 ─ 7 ─ 8 ─ 9          and the batch with the lowest is evicted first
+//!   Tail of one log     4 ───────── 7 ─ 8          The batches of all logs share one series of sequence numbers.
+//!   Tails, of all logs  4 ─ 5 ─ 6 ─ 7 ─ 8 ─ 9      The batch with the lowest number is evicted first.
 //! ```
 
 use std::collections::VecDeque;
@@ -21,7 +21,7 @@ pub(super) const BATCH_OVERHEAD_BYTES: usize = 256;
 /// Number of batches in a response that are not charged [`BATCH_OVERHEAD_BYTES`] each.
 const UNCHARGED_BATCHES: usize = 16;
 
-/// Returns the size with which a response counts against the limits of messages, windows and work.
+/// Returns the size with which a response counts against the limits on message size, flow control and work.
 ///
 /// This is the size of its records, or the overhead of its batches if that is larger.
 pub(super) fn charged_bytes(batches: &[Batch]) -> usize {
@@ -39,7 +39,7 @@ pub(super) struct Tails {
     next_sequence: u64,
     /// Bytes of records in all batches.
     bytes: usize,
-    /// Number of removal steps, one for each batch. Tests check that no batch is visited twice.
+    /// Number of removals of a batch. Tests check that no batch is visited twice.
     #[cfg(test)]
     #[serde(skip)]
     pub(super) steps: usize,
@@ -102,7 +102,7 @@ impl Tail {
     /// Removes everything from `log_end` on, after the log was truncated.
     pub(super) fn truncate(&mut self, tails: &mut Tails, log_end: Offset) {
         while let Some((sequence, mut batch)) = self.batches.pop_back_if(|(_, batch)| batch.end() > log_end) {
-            // A batch that spans the new end stays, with fewer records.
+            // A batch that spans the new end stays. Its record count shrinks, but its bytes do not.
             if batch.first < log_end {
                 let kept_count = log_end.value() - batch.first.value();
                 batch.count = u32::try_from(kept_count).unwrap_or(batch.count);

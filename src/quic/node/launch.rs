@@ -31,6 +31,9 @@ use crate::quic::server::joiners::JoinQueue;
 use crate::quic::{BoxFuture, CertificateReloader, Environment, Identity, QuicTransport, TransportError};
 use crate::storage::{Owner as StoreOwner, Storage, StorageError, SystemFolder, open_folder};
 
+/// Index of each named random stream and seed. A node needs only one of each name.
+const STREAM_INDEX: u64 = 0;
+
 /// The sockets, store and clock for [`NodeBuilder::start_on`](crate::quic::NodeBuilder::start_on).
 pub struct Parts<St, C> {
     /// The environment of the node's main endpoint, including the socket on which it listens.
@@ -189,9 +192,10 @@ impl NodeSettings {
         let store_owner = StoreOwner { cluster: credentials.identity().cluster.clone(), node: config.id };
         let span = self.span();
         let span_guard = span.enter();
+        // Locks the data directory against other processes.
         let folder = SystemFolder::claim(data_dir)?;
         let environment = self.listen(*bind)?;
-        let segment_salt = environment.entropy.stream("segment salt", 0).draw();
+        let segment_salt = environment.entropy.stream("segment salt", STREAM_INDEX).draw();
         // `durable` is the state that the store has recovered from the disk.
         let (storage, durable) = open_folder(&folder, &store_owner, segment_salt)?;
         let storage = storage.with_index_bytes(self.index_bytes);
@@ -243,6 +247,7 @@ impl NodeSettings {
         let span = self.span();
         let _span_guard = span.enter();
         let has_gossip = self.config.gossip.is_some();
+        // Warns of settings that are ignored or rounded.
         for warning in super::ignored::warnings(&self.config, has_gossip) {
             tracing::warn!("{warning}");
         }
@@ -251,13 +256,14 @@ impl NodeSettings {
         // Inputs from peers get a queue of their own, apart from the requests of callers.
         let input_receiver = handle.separate_inputs();
         // The node gets a separate seed. Flight recordings contain it, so no other secret may be derivable from it.
-        let seed = environment.entropy.child("node", 0);
-        // Some observers need the transport, so they are attached after it has started.
+        let seed = environment.entropy.child("node", STREAM_INDEX);
+        // Starts the sans-IO node, which the returned closure holds until it gets the observers. Some of them need the transport.
         let attach_observers = application.start(&self, seed, durable, clock.now())?;
         let NodeSettings { config, credentials, connection_limits, .. } = self;
         let (recorder, recorder_trigger) = match self.recorder {
             Some(recorder_settings) => {
-                let redaction_key = RedactionKey::draw(&mut environment.entropy.stream("flight key", 0));
+                let redaction_key =
+                    RedactionKey::draw(&mut environment.entropy.stream("flight key", STREAM_INDEX));
                 let (recorder, recorder_trigger) =
                     Recorder::new(recorder_settings, handle.clone(), redaction_key);
                 (Some(recorder), Some(recorder_trigger))
@@ -321,7 +327,7 @@ impl NodeSettings {
     }
 }
 
-/// Returns a callback that adds the expiry of certificates and the disk usage to the node's health report.
+/// Returns a callback that adds the expiry of certificates and the disk usage to the node's health report (its *vitals*).
 fn vitals_callback(
     certificate_reloader: &CertificateReloader,
     handle: &Handle,

@@ -38,7 +38,7 @@ enum KeySource {
 }
 
 impl KeySource {
-    /// Generates an Ed25519 key. With a seed, the same `label` always gives the same key. Without one, it is unused.
+    /// Generates an Ed25519 key. With a seed, the same `label` always gives the same key. Otherwise `label` is ignored.
     fn generate(&self, label: &str) -> Result<KeyPair, CredentialsError> {
         let mut der = PKCS8_ED25519_HEADER.to_vec();
         der.resize(PKCS8_ED25519_HEADER.len() + ED25519_KEY_BYTES, 0);
@@ -150,6 +150,7 @@ impl Authority {
         let certificate_path = dir.join(CERTIFICATE_FILE);
         let key_path = dir.join(KEY_FILE);
         let certificates = read_certificates(&certificate_path)?;
+        // `read_keys` fails if the file has no key.
         let first_key = read_keys(&key_path)?.swap_remove(0);
         let issuer = Issuer::new(first_key, certificates).map_err(|error| {
             let faulty_path =
@@ -240,6 +241,7 @@ impl Authority {
         let mut params = certificate_params(&identity)?;
         params.subject_alt_names =
             CertificateParams::new(dns_names_of(&holder, &identity.cluster))?.subject_alt_names;
+        // A holder without a name, such as `operator`, is named after its identity.
         params.distinguished_name = common_name(holder.name().unwrap_or(&identity.to_string()));
         let unix_epoch = rcgen::date_time_ymd(1970, 1, 1);
         params.not_after = unix_epoch + Duration::from_secs(expires_since_epoch.as_secs());
@@ -316,8 +318,8 @@ impl Authority {
         match signer_credentials.authorities.iter().find(|authority| is_pinned(authority)) {
             Some(root) => claims_issuer(top_ca, root).then_some(root),
             None => {
-                // The signer does not know the root either. If it trusts exactly this CA, its own certificate comes from
-                // this CA, and the cluster has accepted that certificate.
+                // The signer does not know the root either. If it trusts only this CA, then this CA has issued the
+                // signer's certificate. The cluster has accepted that certificate, so it trusts this CA.
                 let signer_trusts_only_this_ca = signer_credentials.authorities == self.issuer.chain;
                 signer_trusts_only_this_ca.then_some(top_ca)
             }
@@ -356,7 +358,7 @@ impl Authority {
 /// Returns the name that was passed to [`Authority::generate`], or `None` if another tool created the certificate.
 fn generated_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let subject = webpki::anchor_from_trusted_cert(certificate).ok()?.subject.to_vec();
-    // The subject is in DER. That of a generated CA has only the common name, so the name extends to its end.
+    // The subject is in DER. A generated CA has only a common name, so the name extends to the end of the subject.
     let prefix_start =
         subject.windows(COMMON_NAME_PREFIX.len()).position(|part| part == COMMON_NAME_PREFIX.as_bytes())?;
     String::from_utf8(subject[prefix_start + COMMON_NAME_PREFIX.len()..].to_vec()).ok()

@@ -59,7 +59,7 @@ impl SegmentLog {
         Ok(report)
     }
 
-    /// Verifies a segment or a gap, unless it has been released.
+    /// Verifies a segment or a gap, unless the log no longer has it.
     fn scrub_segment(&mut self, segment_number: u64, report: &mut Scrubbed) -> io::Result<()> {
         // The background job may have verified the segment already. That does not count if a read has found damage in it.
         let is_verified = self.scrub_ahead.confirms_intact(segment_number)
@@ -131,6 +131,7 @@ impl SegmentLog {
             }
             file.sync()?;
         }
+        // A placeholder is a batch whose payload is lost.
         if !scan.has_damage && !scan.has_placeholders {
             return Ok(Vec::new());
         }
@@ -162,6 +163,7 @@ impl SegmentLog {
         let mut log_writes = LogWrites::default();
         let mut repaired_count = 0;
         for batch in batches {
+            // The first run of live local records that ends after the start of the batch.
             let Some(extent) = self.index.extents(partition, batch.first).next() else { continue };
             let is_trimmed = batch.end() <= extent.first;
             if is_trimmed {
@@ -171,7 +173,7 @@ impl SegmentLog {
             // A read always returns its first batch if that is intact, even with an empty range and no bytes.
             let first_batch_only = Read { partition, from, until: from, bytes: 0 };
             let local_read = self.read_intact_prefix(&first_batch_only);
-            // With another leader epoch at these offsets, the local log does not contain this batch.
+            // If the local log has another leader epoch at these offsets, it does not contain this batch.
             if extent.epoch != batch.epoch {
                 return Ok(UpkeepResult::Declined);
             }

@@ -1,4 +1,4 @@
-//! (Ours, session) Cluster time never gains on real time, and loses only the time without a leader.
+//! (Ours) Cluster time never gains on real time, and loses only the time without a leader.
 //!
 //! *Cluster time* is the clock that leaders write into log entries. *Real time* is the simulator's clock. A lease counts from the
 //! cluster time of the entry that grants it. If cluster time then advances faster than real time, a session can expire while its
@@ -26,8 +26,8 @@ const HARMLESS_HEARTBEAT_GAP: Duration = Duration::from_millis(90);
 
 /// Lifetime of a session that outlasts every run.
 pub const LONG_SESSION_LIFETIME: Duration = Duration::from_secs(3000);
-/// Upper bound of the idle time of a leader that cluster time may lose while a deadline is pending: five seconds, plus a margin
-/// for the time in which a leader has no quorum.
+/// How much of a leader's idle time the cluster time may lose while a deadline is pending: five seconds, plus a margin for the
+/// time in which a leader has no quorum.
 const LOST_TIME_MAX: Duration = Duration::from_secs(7);
 /// Longest time between two steps of a leader that is not paused.
 const STEP_GAP_MAX: Duration = Duration::from_millis(200);
@@ -72,7 +72,7 @@ struct FollowerIdlePeriod {
     unanswered_heartbeat_at: Option<Duration>,
     /// Arrival of the last heartbeat that the follower has answered.
     last_answered_heartbeat_at: Duration,
-    /// End of the period: the arrival of the last heartbeat after which another one came before the follower could time out.
+    /// End of the period: the arrival of the last heartbeat whose successor came before the follower could time out.
     until: Duration,
     /// Index of the follower's last snapshot.
     snapshot_index: LogIndex,
@@ -110,7 +110,7 @@ pub struct ClusterTime {
     owed_time_by_term: SortedMap<Term, OwedTime>,
     /// The last committed entry that has a cluster time.
     last_timed_entry: TimedEntry,
-    /// Real time at which `last_timed_entry` was appended, or the last such entry whose append was observed.
+    /// Real time at which `last_timed_entry` was appended. If that append was not observed, the previous value stays.
     last_timed_entry_appended_at: Duration,
     /// Start of the period of real time that the last verdict covers. A clock fault in that period excuses a violation.
     pub(super) measured_since: Duration,
@@ -191,8 +191,9 @@ impl ClusterTime {
                     idle_period.until = previous_heartbeat_at;
                 }
             }
-            // The node has won an election.
+            // The node's Raft soft state shows that it has won an election.
             Output::Event(Event::Standing(soft_state)) if soft_state.role == Role::Leader => {
+                // It owes time only if its last entry is still in its log, and not only in a snapshot.
                 if let Some(last_entry) = idle_period.last_entry.take()
                     && last_entry.index > idle_period.snapshot_index
                 {
@@ -212,7 +213,7 @@ impl ClusterTime {
         self.append_times.retain(|(entry_term, _), _| *entry_term <= term);
     }
 
-    /// Checks the next committed entry, before which the cluster has this feature level.
+    /// Checks the next committed entry. `feature_level` is that of the cluster before the entry is applied.
     pub fn on_commit(&mut self, at: Position, content: Option<&Content>, feature_level: u16) -> Verdict {
         let Some(Content::Command(command)) = content else { return Ok(()) };
         let Some(entry_time) = time_in(command).map(|time| time.elapsed()) else { return Ok(()) };
@@ -240,7 +241,8 @@ impl ClusterTime {
             return broken(Rule::Leases, description);
         }
         let do_sessions_expire = feature_level >= LEASES;
-        if do_sessions_expire && lifetime_in(command) == Some(LONG_SESSION_LIFETIME) {
+        let opens_long_session = do_sessions_expire && lifetime_in(command) == Some(LONG_SESSION_LIFETIME);
+        if opens_long_session {
             self.has_long_session = true;
         }
 

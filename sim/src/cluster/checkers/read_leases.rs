@@ -52,12 +52,13 @@ impl ReadLeases {
         }
     }
 
-    /// Checks whether the leader of a term has begun a leadership transfer.
+    /// Returns whether the leader of a term has begun a leadership transfer.
     pub fn has_begun_transfer(&self, term: Term) -> bool {
         self.transferred_terms.contains(&term)
     }
 
-    /// Checks the lease that `leader` holds after a step, with its term and its members. `lease` is `None` if it holds none.
+    /// Checks the lease that `leader` holds after a step. `lease` is its term and membership, or `None` if it holds none.
+    ///
     /// A node that last heard from the leader before `contact_cutoff` may vote for another node.
     pub fn check_lease(
         &mut self,
@@ -76,6 +77,7 @@ impl ReadLeases {
         }
         let previous_lease =
             self.leases.entry(leader).or_insert_with(|| Lease { term, members: membership.clone() });
+        // A membership change ends the lease, unless the leader is a quorum by itself. A new term begins a new lease.
         if previous_lease.term != term || previous_lease.members != *membership {
             let only_leader = BTreeSet::from_iter(NodeId::new(leader));
             let is_sole_voter = membership.is_quorum(&only_leader);
@@ -87,7 +89,8 @@ impl ReadLeases {
         }
         // A node that has recently heard from its leader has promised not to vote for another one.
         let is_bound_by_promise = |node: &NodeId| {
-            let has_recent_contact = node.value() == leader
+            let is_leader = node.value() == leader;
+            let has_recent_contact = is_leader
                 || self
                     .last_contact_at
                     .get(&(node.value(), term))

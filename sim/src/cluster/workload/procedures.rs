@@ -34,6 +34,8 @@ const TOKEN_USES: u32 = 1;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of the joins in [`enroll_around_data_loss`].
 const SHORT_JOIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout of a join with an invalid token.
+const INVALID_JOIN_TIMEOUT: Duration = Duration::from_millis(600);
 /// Index of the cluster's first CA, as opposed to the one that replaces it in a rotation.
 const FIRST_AUTHORITY: usize = 0;
 /// Name of a topic with a single replica.
@@ -58,9 +60,9 @@ pub(super) async fn run_procedures(actor: Actor, procedures: Vec<Window>) {
         match &procedure.fault {
             Fault::RollingRestart => operator.rolling_restart().await,
             Fault::RollingUpgrade => operator.rolling_upgrade().await,
-            Fault::VolumeReplacement { nodes } => operator.replace_volumes(nodes).await,
+            Fault::VolumeReplacement { nodes: hosts } => operator.replace_volumes(hosts).await,
             Fault::ScaleUp => operator.scale_up().await,
-            Fault::ScaleDown { node } => operator.scale_down(*node).await,
+            Fault::ScaleDown { node: host } => operator.scale_down(*host).await,
             _ => {}
         }
         operator.actor.report_effect(&procedure);
@@ -113,7 +115,7 @@ fn error_text(error: impl Display) -> String {
 }
 
 impl Operator {
-    /// Repeats a step until it succeeds. If the run ends first, its failure message shows `goal` and the last error.
+    /// Repeats `attempt` until it succeeds. If the run ends first, the run's failure message shows `goal` and the last error.
     async fn retry<T, F: Future<Output = Result<T, String>>>(
         &self,
         goal: &str,
@@ -285,7 +287,8 @@ impl Operator {
             Ok((token, welcome))
         };
         let (token, welcome) = self.retry("a node has joined", attempt).await;
-        self.command_host(host, HostCommand::Join(welcome.node, welcome.members));
+        let peer_addresses = welcome.members;
+        self.command_host(host, HostCommand::Join(welcome.node, peer_addresses));
         self.command_host(host, HostCommand::Start);
         self.try_invalid_token(token).await;
     }
@@ -316,7 +319,7 @@ impl Operator {
         }
         // A scale-up may have used host `nodes + 1`.
         let unused_host = self.actor.shape().nodes + 2;
-        match self.enroll(&token, unused_host, Duration::from_millis(600)).await {
+        match self.enroll(&token, unused_host, INVALID_JOIN_TIMEOUT).await {
             Ok(welcome) => {
                 self.report_violation(format!("a token that is {reason} has admitted node {}", welcome.node))
             }
@@ -327,7 +330,7 @@ impl Operator {
 
     /// Manual: Joining, "Replace a lost disk". No disk is wiped while faults may make the readiness reports stale.
     async fn replace_volumes(&self, hosts: &[u64]) {
-        // Waits until the faults have ended.
+        // The future never completes, so this waits for the phase in which a quorum is healed.
         self.actor.until_phase(Phase::Quorum, core::future::pending::<()>()).await;
         for host in hosts.iter().copied() {
             let Some(former_node) = self.wait_all_ready_and_find_node(host).await else { continue };
@@ -388,7 +391,10 @@ impl Operator {
                 return Err(format!("the members are {members:?}"));
             }
             let (_, metadata) = self.client.metadata().await.map_err(error_text)?;
-            let Some((topic, topic_record)) = metadata.topic_named(SCRATCH_TOPIC) else { return Ok(()) };
+            let Some((topic, topic_record)) = metadata.topic_named(SCRATCH_TOPIC) else {
+                // The topic is deleted, or was never created.
+                return Ok(());
+            };
             // The controller may have moved the copy before the disk was lost.
             let has_only_copy =
                 matches!(&topic_record.partitions[..], [partition] if partition.replicas == [former_node]);
@@ -415,8 +421,9 @@ impl Operator {
             .filter(|(_, partition_record)| !partition_record.replicas.contains(&node));
         let Some((partition, partition_record)) = self.actor.pick(partitions_elsewhere) else { return };
         // The node replaces the first replica.
-        let target = partition_record.replicas.iter().copied().skip(1).chain([node]).collect();
-        let command = Command::StartReassignment { partition, epoch: partition_record.epoch, target };
+        let new_replicas = partition_record.replicas.iter().copied().skip(1).chain([node]).collect();
+        let command =
+            Command::StartReassignment { partition, epoch: partition_record.epoch, target: new_replicas };
         self.actor.call_ignoring_result(self.client.propose_metadata(command)).await;
     }
 
@@ -465,6 +472,7 @@ impl Operator {
             return;
         }
         let Some(manager) = open_manager(&self.actor, &self.client, Phase::WorkOver).await else { return };
+        // Rebalances the replicas, so that the new node gets its share.
         self.retry("a plan has started", || async { manager.start_plan().await.map_err(error_text) }).await;
         let check_ended = || async {
             match manager.progress() {
@@ -506,7 +514,7 @@ impl Operator {
     async fn drain(&self, node: NodeId) {
         let Some(manager) = open_manager(&self.actor, &self.client, Phase::WorkOver).await else { return };
         let attempt = || async {
-            // As many nodes as replicas must remain, so no other node may drain.
+            // Each replica of a partition needs a node of its own, so no other node may drain.
             let should_drain = |candidate: NodeId| candidate == node;
             let mismarked_node = manager.with_metadata(|metadata| {
                 let mut nodes = metadata.nodes();

@@ -17,9 +17,11 @@ const CHECKSUM_OFFSET: usize = SEGMENT_HEADER_BYTES - size_of::<u32>();
 
 /// The byte with which a record's header is overwritten. Its value does not matter.
 const GARBAGE_BYTE: u8 = 0x5a;
+/// Name of the store's checkpoint file.
+const CHECKPOINT_FILE: &str = "checkpoint";
 /// Parts of the names of the files that a fault can hit. Segments are drawn most often.
 const TARGET_PATTERNS: [&str; 7] =
-    [SEGMENT_PREFIX, SEGMENT_PREFIX, SEGMENT_PREFIX, SEGMENT_PREFIX, ".gap", "snapshot-", "checkpoint"];
+    [SEGMENT_PREFIX, SEGMENT_PREFIX, SEGMENT_PREFIX, SEGMENT_PREFIX, ".gap", "snapshot-", CHECKPOINT_FILE];
 
 /// The errors that damage may cause. Each level includes those before it.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
@@ -31,7 +33,7 @@ pub(super) enum Severity {
     FailsReads,
     /// A start may reject the store.
     FailsStart,
-    /// The damage can outlast a scrub, in a file that is recycled.
+    /// Errors may persist after a scrub, because the store recycles the damaged file.
     OutlastsScrub,
     /// Any operation may fail, because a file is missing or too short.
     FailsAnything,
@@ -102,7 +104,7 @@ impl Fault {
 pub(super) struct Faults {
     /// The kinds of faults that this run injects.
     pub(super) enabled_kinds: Vec<Fault>,
-    /// Whether the log is that of a release whose writes had no seal, a checksum over everything but the payloads.
+    /// Whether an earlier release has written the log, without a *seal*: a checksum over all of a write but its payloads.
     pub(super) lacks_seals: bool,
     /// The worst damage that is not known to be repaired.
     pub(super) worst_severity: Severity,
@@ -150,11 +152,14 @@ impl Faults {
             layout::overwrite(disk, &name, offset, &bytes[..length]);
         };
         match fault {
-            Fault::PayloadBit | Fault::AnyBit => overwrite(&[content[offset] ^ (1 << rng.below(8))]),
+            Fault::PayloadBit | Fault::AnyBit => {
+                let bit_index = rng.below(8);
+                overwrite(&[content[offset] ^ (1 << bit_index)]);
+            }
             Fault::PayloadByte | Fault::HeaderByte => overwrite(&[!content[offset]]),
             Fault::RecordHeader => overwrite(&[GARBAGE_BYTE; RECORD_HEADER_BYTES]),
             Fault::ZeroedRange => {
-                // The length is a power of two, up to 8 KiB.
+                // The length is a power of two, up to 2^13 bytes.
                 let length = 1 << rng.below(14);
                 overwrite(&vec![0; length]);
             }
@@ -182,10 +187,11 @@ impl Faults {
             }
             Fault::DeletedFile => layout::remove(disk, &name),
         }
+        // Completes the pending changes of the disk.
         disk.settle();
         run.print_event(format_args!("{fault:?} at byte {offset} of {name}"));
         // The store can do without its checkpoint, so damage to that file explains no error.
-        if name != "checkpoint" {
+        if name != CHECKPOINT_FILE {
             self.record_fault(name, fault);
         }
     }
@@ -214,7 +220,8 @@ fn random_target(run: &mut Run, disk: &SimFolder, fault: Fault) -> Option<(Strin
         let (_, batch) = pick_if_any(rng, &live_batches)?;
         let spared_segment_count = 0;
         let (name, batch_start) = disk.locate(&batch.records, spared_segment_count)?;
-        return Some((name, batch_start + below(rng, batch.records.len())));
+        let payload_bytes = batch.records.len();
+        return Some((name, batch_start + below(rng, payload_bytes)));
     }
     let name_pattern = *pick(rng, &TARGET_PATTERNS);
     let mut names = layout::file_names(disk);
@@ -223,7 +230,7 @@ fn random_target(run: &mut Run, disk: &SimFolder, fault: Fault) -> Option<(Strin
     let name = pick_if_any(rng, &names)?.clone();
     let content = disk.content(&name)?;
     let record_ranges = layout::record_ranges(&content);
-    // The index after the last record gives `None`, which stands for a place that need not be in a record.
+    // The draw has one extra outcome, `None`, for a fault that is not aimed at a record.
     let record = record_ranges.get(below(rng, record_ranges.len() + 1));
     let offset = match (fault, record) {
         (Fault::HeaderByte, _) if record_ranges.is_empty() || name_pattern != SEGMENT_PREFIX => return None,

@@ -1,4 +1,4 @@
-//! A replica, which reports the calls of its state machine.
+//! A replica of the replicated state, which records the calls of its state machine.
 
 use core::time::Duration;
 
@@ -47,7 +47,10 @@ pub(super) enum Call {
 impl Replica {
     /// Returns the active version of the application.
     pub(super) fn version(&self) -> u16 {
-        self.state.rules().map_or(FIRST_VERSION, |rules| rules.version)
+        match self.state.rules() {
+            Some(active_rules) => active_rules.version,
+            None => FIRST_VERSION,
+        }
     }
 
     pub(super) fn feature_level(&self) -> u16 {
@@ -74,8 +77,10 @@ impl Replica {
         } else {
             let decoder = self.machine.decoder().expect("a typed state machine has a decoder");
             let mut decoded = decoder.decode(version, machine_snapshot).expect("the snapshot is intact");
-            assert!(self.machine.exchange(&mut decoded), "a decoded state was refused");
+            let is_swapped_in = self.machine.exchange(&mut decoded);
+            assert!(is_swapped_in, "a decoded state was refused");
         }
+        // A verifier is the decoder with which a node checks its own snapshots.
         if let Some(verifier) = self.machine.verifier() {
             assert_eq!(
                 verifier.decode(version, machine_snapshot).err(),
@@ -94,7 +99,8 @@ impl Replica {
             let decoder = foreign_machine.decoder().expect("the key-value store has a decoder");
             let mut decoded =
                 decoder.decode(FIRST_VERSION, &foreign_machine.snapshot()).expect("the snapshot is intact");
-            assert!(!self.machine.exchange(&mut decoded), "the state of another type was installed");
+            let is_swapped_in = self.machine.exchange(&mut decoded);
+            assert!(!is_swapped_in, "the state of another type was installed");
         }
     }
 }
@@ -106,6 +112,7 @@ struct CallRecorder<'a> {
 }
 
 impl StateMachine for CallRecorder<'_> {
+    /// Returns the name of the application, and the versions that it supports.
     fn rules(&self) -> Rules {
         self.machine.rules()
     }

@@ -31,16 +31,18 @@ pub(super) fn is_valid(metadata: &Metadata, command: &Command) -> bool {
         Command::FenceNode { node, epoch, seen, reason } => {
             node_in_epoch(node, epoch).is_some_and(|record| can_fence(record, seen, reason))
         }
-        Command::UnfenceNode { node, epoch, seen, applied } => {
-            node_in_epoch(node, epoch).is_some_and(|record| can_unfence(record, seen, applied))
+        Command::UnfenceNode { node, epoch, seen, applied: applied_index } => {
+            node_in_epoch(node, epoch).is_some_and(|record| can_unfence(record, seen, applied_index))
         }
         Command::BeginShutdown { node, epoch, seen } => {
             let Some(record) = node_in_epoch(node, epoch) else { return false };
-            record.state == NodeState::ShuttingDown || (is_active(metadata, node) && record.changed == seen)
+            let changes_nothing = record.state == NodeState::ShuttingDown;
+            changes_nothing || (is_active(metadata, node) && record.changed == seen)
         }
         Command::SetDraining { node, seen, is_draining } => {
             let Some(record) = metadata.node(node) else { return false };
-            record.changed == seen || record.is_draining == is_draining
+            let changes_nothing = record.is_draining == is_draining;
+            record.changed == seen || changes_nothing
         }
         Command::SetShare { node, seen, weight, ref rack } => {
             let Some(record) = metadata.node(node) else { return false };
@@ -57,13 +59,13 @@ pub(super) fn is_valid(metadata: &Metadata, command: &Command) -> bool {
             None => is_valid_spec(spec) && can_assign(metadata, spec, assignments),
         },
         Command::DeleteTopic { topic } => metadata.topic(topic).is_some(),
-        Command::AddPartitions { topic, from: first_new_number, ref assignments } => {
-            let Some(topic) = metadata.topic(topic) else { return false };
+        Command::AddPartitions { topic: id, from: first_new_number, ref assignments } => {
+            let Some(topic) = metadata.topic(id) else { return false };
             topic.partitions.len() == to_usize(first_new_number)
                 && can_assign(metadata, &topic.spec, assignments)
         }
-        Command::ConfigureTopic { topic, version, min_in_sync, .. } => {
-            let Some(topic) = metadata.topic(topic) else { return false };
+        Command::ConfigureTopic { topic: id, version, min_in_sync, .. } => {
+            let Some(topic) = metadata.topic(id) else { return false };
             let valid_minimums = 1..=topic.spec.replicas;
             topic.version == version && min_in_sync.is_none_or(|minimum| valid_minimums.contains(&minimum))
         }
@@ -102,8 +104,9 @@ fn can_fence(record: &NodeRecord, seen: LogIndex, reason: FenceReason) -> bool {
 fn can_unfence(record: &NodeRecord, seen: LogIndex, applied_index: LogIndex) -> bool {
     // A node epoch is the log index of the node's registration.
     let has_applied_registration = applied_index.value() >= record.epoch.value();
-    let is_current = record.changed == seen && has_applied_registration;
-    record.state == NodeState::Active || (record.state == NodeState::Fenced && is_current)
+    let changes_nothing = record.state == NodeState::Active;
+    changes_nothing
+        || (record.state == NodeState::Fenced && record.changed == seen && has_applied_registration)
 }
 
 fn can_set_feature_level(metadata: &Metadata, from: u16, to: u16) -> bool {
@@ -120,21 +123,21 @@ fn can_set_feature_level(metadata: &Metadata, from: u16, to: u16) -> bool {
 
 fn can_register(metadata: &Metadata, registration: &Registration) -> bool {
     let may_register = match metadata.node(registration.node) {
-        // The same process (`boot`) on the same disk (`token`) repeats its registration.
-        Some(node_record)
-            if node_record.token == registration.token && node_record.boot == registration.boot =>
-        {
-            true
-        }
-        // A new process replaces a fenced one, whose node epoch it must name in `known`.
         Some(node_record) => {
-            registration.known == Some(node_record.epoch) && node_record.state == NodeState::Fenced
+            // `token` identifies a disk, and `boot` a process on that disk.
+            let is_same_process =
+                node_record.token == registration.token && node_record.boot == registration.boot;
+            // A new process must name the node epoch of its predecessor in `known`.
+            let replaces_fenced_process =
+                registration.known == Some(node_record.epoch) && node_record.state == NodeState::Fenced;
+            is_same_process || replaces_fenced_process
         }
         None => registration.known.is_none(),
     };
     may_register && registration.weight > 0 && registration.features >= metadata.feature_level()
 }
 
+/// `assignments` has the replica set of each new partition.
 fn can_assign(metadata: &Metadata, spec: &TopicSpec, assignments: &[Vec<NodeId>]) -> bool {
     let is_available = |nodes: &Vec<NodeId>| {
         let active_count = nodes.iter().filter(|node| is_active(metadata, **node)).count();
@@ -157,6 +160,7 @@ fn can_alter_isr(metadata: &Metadata, partition: &Partition, alteration: &Altera
     let is_from_leader =
         partition.leader == Some(alteration.leader) && partition.leader_epoch == alteration.leader_epoch;
     let includes_leader = alteration.in_sync.contains(&(alteration.leader, alteration.node_epoch));
+    // After an unclean election, the leader stays alone in the ISR until it reports its recovery.
     let may_have_followers = alteration.is_recovered || !partition.is_recovering;
     let are_all_admissible = alteration.in_sync.iter().all(|(node, epoch)| {
         let is_active_in_epoch = metadata
@@ -219,7 +223,8 @@ fn can_submit_plan(metadata: &Metadata, part: PlanPart, changes: &[Change]) -> b
     };
     let are_partitions_ascending =
         earlier_changes.iter().chain(changes).is_sorted_by(|a, b| a.partition < b.partition);
-    is_next_part && are_partitions_ascending && changes.iter().all(|change| is_replica_set(&change.to))
+    let are_targets_valid = changes.iter().all(|change| is_replica_set(&change.to));
+    is_next_part && are_partitions_ascending && are_targets_valid
 }
 
 pub(super) fn is_valid_spec(spec: &TopicSpec) -> bool {
@@ -239,7 +244,7 @@ pub(super) fn is_active(metadata: &Metadata, node: NodeId) -> bool {
     metadata.node(node).is_some_and(|node_record| node_record.state == NodeState::Active)
 }
 
-/// Returns the replicas that have every committed record, according to the metadata.
+/// Returns the replicas that have every committed record: the ISR, and the eligible leader replicas of KIP-966.
 pub(super) fn complete_replicas(partition: &Partition) -> Vec<NodeId> {
     [&partition.in_sync[..], &partition.eligible].concat()
 }

@@ -1,6 +1,6 @@
 //! `health`: shows the whole cluster on one screen, once or continuously, or waits until it meets a condition.
 //!
-//! Each round queries all members. Their answers are a survey.
+//! Each round queries all members. A *survey* is the set of their answers.
 //!
 //! ```text
 //!   survey ──► problems ──► text or json
@@ -89,7 +89,8 @@ pub async fn health(options: &Options) -> Result<(), Failure> {
     }
     let survey = if options.wait {
         let time_limit = timeout.unwrap_or(WAIT_TIME_LIMIT);
-        let surveyor = Surveyor::open(&options.connection, time_limit.min(LEADER_TIMEOUT))?;
+        let leader_timeout = time_limit.min(LEADER_TIMEOUT);
+        let surveyor = Surveyor::open(&options.connection, leader_timeout)?;
         let waiting = wait_for_condition(surveyor, condition, time_limit);
         with_wait_notice(&condition.description(), waiting).await?
     } else {

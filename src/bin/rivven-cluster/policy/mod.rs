@@ -158,7 +158,8 @@ pub async fn access(options: &Options) -> Result<(), Failure> {
     match &options.action {
         Action::Issue { connection, issue } => issue.run(connection).await?,
         Action::Show { connection, json } => show(connection, *json).await?,
-        Action::Restrict { connection, name, grants, .. } => {
+        // With `--nothing`, `grants` is empty.
+        Action::Restrict { connection, name, grants, nothing: _ } => {
             let operator = connection.for_administration().client()?;
             grants.warn_of_mistakes();
             operator.restrict(*name, grants.to_vec()).await?;
@@ -232,6 +233,7 @@ async fn show(connection: &ConnectionOptions, json: bool) -> Result<(), Failure>
 
 /// Checks that a client has the grants that are to be withdrawn, because a misspelled grant would leave the real one in place.
 fn check_has_grants(policy: &Policy, name: &Principal, grants: &GrantOptions) -> Result<(), Failure> {
+    // Only clients have grants.
     if name.role() != Caller::Client {
         return Ok(());
     }
@@ -265,9 +267,9 @@ async fn withdraw(operator: &Client, name: &Principal, grants: &GrantOptions) ->
     let is_still_allowed = |grant: &Grant| {
         // A client without a list of grants is unrestricted.
         let Some(remaining_grants) = policy.grants_of(name) else { return true };
-        Permissions::new(name, remaining_grants)
-            .require_name(grant.access, grant.resource, &grant.prefix)
-            .is_ok()
+        // Checks the access to the key, lock or topic whose name is exactly the withdrawn prefix.
+        let permissions = Permissions::new(name, remaining_grants);
+        permissions.require_name(grant.access, grant.resource, &grant.prefix).is_ok()
     };
     for grant in grants.to_vec().into_iter().filter(is_still_allowed) {
         let operation = if grant.resource == Resource::Produce {

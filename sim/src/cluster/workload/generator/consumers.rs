@@ -32,7 +32,7 @@ pub(super) struct Consumers {
 /// A consumer, with the earlier results against which its next ones are checked.
 struct CheckedConsumer {
     consumer: Consumer,
-    /// What must be available for its calls to succeed: its topic.
+    /// The part of the cluster that must be healthy for its calls to succeed, which is its topic.
     needs: Needs,
     /// Offset of the record that it must return next; `None` before the first read or seek, and after a discontinuity.
     expected_offset: Option<Offset>,
@@ -78,7 +78,8 @@ impl Consumers {
                 sampled_record: None,
                 batch_boundaries: BTreeSet::new(),
             });
-        // Most calls are reads. So is any call that needs a position while the consumer has none.
+        // Each arm gets one draw in 20, `read_batches` gets two, and `read_records` the rest. An arm that needs a position
+        // falls through to `read_records` while the consumer has none.
         let position = Consumer::position(&checked_consumer.consumer).cloned();
         match (actor.below(20), position) {
             (0, Some(position)) => checked_consumer.consumer = Consumer::resume(manager, &topic, position),
@@ -102,8 +103,10 @@ impl Consumers {
     }
 }
 
-/// Returns whether all records of the run leave a tombstone when they are deleted. It remembers their producer, so that
-/// a retry is still recognized. Tombstones and the search by time need the feature level `FENCING`.
+/// Returns whether all records of the run leave a tombstone when they are deleted.
+///
+/// A tombstone keeps the state of their producer, so that a retry is still deduplicated. Tombstones and the search by time
+/// need the feature level `FENCING`.
 fn has_tombstones(actor: &Actor, manager: &PartitionManager) -> bool {
     !actor.shape().has_upgrade() && manager.with_metadata(|metadata| metadata.feature_level()) >= FENCING
 }
@@ -114,6 +117,7 @@ fn random_offset_up_to(actor: &Actor, max: Offset) -> Offset {
 }
 
 impl CheckedConsumer {
+    /// Seeks to a random offset at or before `position`.
     fn seek_back(&mut self, actor: &Actor, position: &RecordPosition) {
         let offset = random_offset_up_to(actor, position.offset());
         self.consumer.seek(StartAt::Offset(offset));
@@ -135,6 +139,7 @@ impl CheckedConsumer {
         let request = self.consumer.next_batches(actor.random_millis(0, 200));
         let batches = actor.call_needing(self.needs.clone(), request).await.ok()?;
         let end_offset = batches.last()?.end();
+        // Without an expected offset, the read may start anywhere.
         let expected_start = self.expected_offset.unwrap_or(batches[0].first);
         self.expected_offset = Some(end_offset);
         // A read validates the consumer's position against the leader's log.
@@ -198,14 +203,15 @@ impl CheckedConsumer {
         }
     }
 
-    /// Claims that a deletion has left no whole batch before `delete_before`. An unclean election excuses that, because it
-    /// can replace the batches that the consumer has read.
+    /// Checks that a deletion has left no whole batch before `delete_before`. An unclean election excuses such a batch, because
+    /// the election can replace the batches that the consumer has read.
     fn claim_deleted(&self, actor: &Actor, partition: PartitionId, delete_before: Offset, log_start: Offset) {
         let mut earlier_boundaries =
             self.batch_boundaries.range((partition, Offset::default())..=(partition, delete_before));
         let Some(&(_, last_boundary)) = earlier_boundaries.next_back() else { return };
-        actor.claim(When::ANY_SO_FAR, (partition, log_start, last_boundary), move |_, state| {
-            // `ordered` is the metadata command that has led to this state of the model.
+        let shown_on_failure = (partition, log_start, last_boundary);
+        // The check passes if any state of the model so far explains the result.
+        actor.claim(When::ANY_SO_FAR, shown_on_failure, move |_, state| {
             let possible_loss = Delta::MayHaveLost(partition);
             let is_unclean_election = state
                 .metadata_command
@@ -325,6 +331,7 @@ impl CheckedConsumer {
             Some(Discontinuity::Deleted { start, .. }) => {
                 actor.report_response(ClientResponse::Trimmed { partition, start })
             }
+            // The log has diverged from the consumer's position.
             Some(Discontinuity::Differs { .. }) => {
                 // An offset that was chosen for an earlier topic of this name need not exist in the current one.
                 let was_seek_in_replaced_topic =
