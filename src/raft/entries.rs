@@ -1,11 +1,11 @@
 //! A list of entries that is cheap to copy.
 //!
-//! An [image](super::image) of the machine contains the log, which can have a million entries in memory, and images
-//! are taken often. So the entries are kept in chunks that copies share. Only the last chunk is ever extended, and it
-//! is copied first if it is shared.
+//! An [image](super::image), a copy of the whole state of a Raft node, contains the log. The log can have a million entries in
+//! memory, and images are taken often. So the entries are kept in chunks that copies share. Only the last chunk is ever
+//! extended, and it is copied first if it is shared.
 //!
 //! Freeing the memory of a million entries takes a tenth of a second. So the chunks of removed entries become
-//! *garbage*, of which a little is freed in each *step*, that is, for each input or timeout of the machine. While the
+//! *garbage*, of which a little is freed in each *step*, that is, for each input or timeout of the node. While the
 //! log grows quickly, garbage is reused for new chunks instead. Otherwise the allocator would return its memory to the
 //! system after each snapshot, and fault it in again at once.
 
@@ -27,7 +27,7 @@ const FREED_CHUNKS_PER_STEP: usize = 16;
 const FREED_BYTES_PER_STEP: u64 = 8 * 1024 * 1024;
 /// Number of steps without a new chunk after which removed chunks are no longer kept for reuse.
 const REUSE_STEPS: u32 = 256;
-/// Maximum size of a chunk that is kept for reuse, in bytes.
+/// Maximum size of a *small* chunk, in bytes. Only small chunks are kept for reuse.
 const REUSED_CHUNK_BYTES_MAX: u64 = 1024 * 1024;
 /// Size of an entry without its content, in bytes. It is not `size_of`, so that a node behaves the same with either
 /// protobuf library that raft-rs supports.
@@ -116,7 +116,7 @@ impl Entries {
         self.bytes
     }
 
-    /// Returns how many of the last `count_max` entries before offset `end` fit into `bytes_max`.
+    /// Counts backward from offset `end` (exclusive), and returns how many entries fit into `count_max` and `bytes_max`.
     pub(super) fn count_fitting(&self, end: usize, count_max: usize, bytes_max: u64) -> usize {
         let start_min = end.saturating_sub(count_max);
         let mut start = end;
@@ -142,7 +142,7 @@ impl Entries {
             remaining_bytes -= counted_bytes;
         }
         let fitting_count = end - start;
-        // The simulated CPU cost must not depend on chunk boundaries, which can differ in a restored copy. So it
+        // The simulated CPU cost (*effort*) must not depend on chunk boundaries, which can differ in a restored copy. So it
         // assumes the worst case: two partial chunks that are counted entry by entry, and one unit per whole chunk.
         let partial_chunks_cost = fitting_count.min(2 * CHUNK_ENTRIES);
         let whole_chunks_cost = fitting_count / CHUNK_ENTRIES;
@@ -167,8 +167,13 @@ impl Entries {
         let has_small_entries = self.chunks.back().is_some_and(|full_chunk| full_chunk.is_reusable());
         self.reuse_steps_left = if has_small_entries { REUSE_STEPS } else { 0 };
         // A chunk that an image still shares cannot be reused.
-        let reused_chunk = self.garbage.pop_if(|chunk| chunk.is_reusable()).and_then(Arc::into_inner);
-        let mut entries = reused_chunk.map_or_else(Vec::new, |chunk| chunk.entries);
+        let mut entries = if let Some(garbage_chunk) = self.garbage.pop_if(|chunk| chunk.is_reusable())
+            && let Some(unshared_chunk) = Arc::into_inner(garbage_chunk)
+        {
+            unshared_chunk.entries
+        } else {
+            Vec::new()
+        };
         entries.clear();
         entries.reserve_exact(CHUNK_ENTRIES);
         self.chunks.push_back(Arc::new(Chunk { entries, bytes: 0 }));
@@ -196,7 +201,7 @@ impl Entries {
         }
         let Some(first_chunk) = self.chunks.front_mut() else { return };
         if first_chunk.bytes > FREED_BYTES_PER_STEP {
-            // This reference keeps the large contents alive, so that they are freed in steps.
+            // With this reference, `make_mut` copies the chunk, and the original's large contents are freed in steps.
             self.garbage.push(Arc::clone(first_chunk));
         }
         let first_chunk = Arc::make_mut(first_chunk);

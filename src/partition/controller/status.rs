@@ -1,6 +1,7 @@
 //! Derives the status of a change from the metadata and the nodes' disk reports.
 //!
-//! A [`Change`] names the old and the new replicas of one partition. It takes one or more *steps*, each of which is a reassignment.
+//! A [`Change`] moves one partition `from` its old replicas `to` new ones. It takes one or more *steps*, each of which is a
+//! reassignment to *target* replicas.
 
 use super::disks::Disks;
 use super::moves::MoveObstacle;
@@ -25,7 +26,8 @@ pub(super) enum ChangeStatus {
     Blocked(MoveObstacle),
 }
 
-/// The data from which the next step of a partition is computed. It owns what [`steps::Now`] borrows.
+/// The data from which the next step of a partition is computed. It owns what [`steps::Now`], the planner's view of the
+/// partition's current state, borrows.
 pub(super) struct StepInput<'a> {
     partition: &'a Partition,
     /// Replicas that the reassignment in progress is adding.
@@ -34,9 +36,11 @@ pub(super) struct StepInput<'a> {
 }
 
 impl<'a> StepInput<'a> {
+    /// Returns `None` if the partition does not exist.
     pub(super) fn of(id: PartitionId, metadata: &'a Metadata) -> Option<StepInput<'a>> {
         let partition = metadata.partition(id)?;
-        let min_in_sync = partition.min_in_sync(metadata.topic(id.topic)?.spec.min_in_sync);
+        let topic_min_in_sync = metadata.topic(id.topic)?.spec.min_in_sync;
+        let min_in_sync = partition.min_in_sync(topic_min_in_sync);
         Some(StepInput { partition, adding: partition.adding().collect(), min_in_sync })
     }
 
@@ -144,8 +148,8 @@ fn redirected_target(
     disks: &Disks,
 ) -> Option<Vec<NodeId>> {
     let reassignment = partition.reassignment.as_deref()?;
-    let change_follows_reassignment = reassignment.target == change.from;
-    if !change_follows_reassignment || reassignment_obstacle(partition, metadata, disks).is_none() {
+    let starts_from_current_target = change.from == reassignment.target;
+    if !starts_from_current_target || reassignment_obstacle(partition, metadata, disks).is_none() {
         return None;
     }
     let out_of_sync_targets = || change.to.iter().copied().filter(|node| !partition.in_sync.contains(node));
@@ -166,7 +170,7 @@ fn redirected_target(
 
 /// Returns the progress of a plan and the reassignments that may start.
 ///
-/// Partitions for which `is_refused` returns `true` are skipped, and reported as stale.
+/// The changes of partitions for which `is_refused` returns `true` are skipped, and reported as stale.
 #[must_use]
 pub fn schedule(
     plan: &ActivePlan,

@@ -37,6 +37,7 @@ impl Replicas {
         let replica =
             self.replica(partition_id).ok_or(PartitionRequestError::PartitionUnknown(partition_id))?;
         let partition = &replica.view().partition;
+        // `latest` is the high watermark, once the leader knows that it is up to date.
         let committed_end = match replica.latest() {
             Ok(committed_end) => committed_end,
             // A new leader does not know the latest commit, but the records below its own high watermark are committed.
@@ -51,7 +52,8 @@ impl Replicas {
         } else {
             WaitCondition::BatchBoundary(offset)
         };
-        // A read returns at least one batch, so one byte is enough to get the batch that contains the offset.
+        // A read returns at least one batch, so one byte is enough to get the batch that contains the offset. No follower
+        // may serve it.
         let boundary_read = Consume { from: offset, bytes: 1, wait: DELETION_TIMEOUT, from_anybody: false };
         self.consume(now, partition_id, request_id, boundary_read, condition)
     }
@@ -67,6 +69,7 @@ impl Replicas {
         let old_start = hosted.replica.log().start;
         let new_start = hosted.replica.trim(requested_start);
         if new_start > old_start {
+            // The request keeps waiting until the new start is committed.
             self.apply_effects(partition_id);
         } else if old_start >= requested_start && hosted.replica.has_committed_start(requested_start) {
             let answer = self.offsets_with_start(partition_id, requested_start);
@@ -79,6 +82,7 @@ impl Replicas {
         let hosted = Hosted::of(&mut self.hosted, partition_id);
         let writes_tombstones = self.feature_level >= TOMBSTONES;
         let tombstone_changes = hosted.tombstones.trim(start, &hosted.producers, writes_tombstones);
+        // `chunks` is the index of the log's size and age.
         let bytes_before = hosted.chunks.bytes();
         hosted.chunks.trim(start);
         self.deleted_bytes += bytes_before - hosted.chunks.bytes();
@@ -87,7 +91,8 @@ impl Replicas {
             parked_fetch.needs_update = true;
         }
         self.queue_tombstone_changes(partition_id, tombstone_changes);
-        self.queue_change(partition_id, What::Trim(start));
+        let log_change = What::Trim(start);
+        self.queue_change(partition_id, log_change);
     }
 
     /// Replaces this follower's tombstones with the leader's, if its log is empty and begins at `leader_start`.
@@ -118,7 +123,7 @@ impl Replicas {
         self.queue_tombstone_changes(partition_id, changes);
     }
 
-    /// Adds changes of a partition's tombstone log to the open write batch.
+    /// Queues changes of a partition's tombstone log for the next write to disk.
     pub(super) fn queue_tombstone_changes(
         &mut self,
         partition_id: PartitionId,
@@ -126,6 +131,7 @@ impl Replicas {
     ) {
         let tombstone_log_id = partition_id.tombstones();
         for change in changes {
+            // This counts simulated CPU time.
             effort::spend(1);
             self.queue_change(tombstone_log_id, change);
         }

@@ -125,7 +125,7 @@ impl Client {
         }
     }
 
-    /// Makes the client dial the node on its own host at its listening address, as well as at the advertised one.
+    /// Makes the client dial the node that runs on the same host at the node's listening address, as well as at the advertised one.
     #[cfg(feature = "config-base")]
     pub(crate) fn set_local_address(&self, local_address: super::expectations::LocalAddress) {
         if let Transport::Quic(connections) = &self.shared.transport {

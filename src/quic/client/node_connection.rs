@@ -20,7 +20,7 @@ use crate::quic::connection::dial::DialError;
 use crate::quic::connection::endpoint::Endpoint;
 use crate::quic::connection::{BULK_PRIORITY, CloseReason, identify, rotation};
 
-/// Maximum number of streams per connection that are kept for long polls. A node of a release without exchanges allows a client
+/// Maximum number of streams per connection that are kept for long polls. Nodes of releases that predate exchanges allow a client
 /// four streams, and one of them is the main stream.
 const LONG_POLL_STREAMS_MAX: usize = 3;
 /// Time between two dials of a node that refuses the client's certificate.
@@ -64,7 +64,7 @@ impl StreamKind {
     }
 }
 
-/// Connection to one address. The caller that dials holds the lock, so only callers of the same address wait.
+/// The connection to one address, behind a lock that a dial holds. So a dial delays only requests to the same address.
 pub(super) type ConnectionSlot = AsyncMutex<NodeConnection>;
 
 /// The streams of the current connection to an address, and the result of the last dial.
@@ -265,7 +265,7 @@ impl Dialer {
             .map_err(|reason| DialError { reason: reason.to_string(), is_refused: true })?;
         let main_stream = RequestStream::open(connection, trusted_peer, certificate_generation).await?;
         if confirmation == Confirmation::FirstReply || expectations.lineage.is_some() {
-            // This asks for the node's lineage, so one request serves both purposes.
+            // The reply to the lineage request also confirms the connection.
             expectations.check_node(&main_stream).await?;
         }
         Ok(NewConnection { node, main_stream })

@@ -101,8 +101,8 @@ impl NameCache {
         name: &PeerName,
     ) -> Result<Resolved, Arc<io::Error>> {
         let Lookup { result_signal, cached_addresses } = self.start_or_join_lookup(name);
-        // This completes when the signal holds `Some` result.
-        let completion = result_signal.wait_for(core::convert::identity);
+        // `wait_for` completes when the closure returns `Some`.
+        let completion = result_signal.wait_for(|result_if_ended| result_if_ended);
         let lookup_result = if cached_addresses.is_empty() {
             completion.await
         } else {
@@ -123,7 +123,7 @@ impl NameCache {
     fn start_or_join_lookup(self: &Arc<Self>, name: &PeerName) -> Lookup {
         let mut entries = lock(&self.entries);
         let entry = entries.entry(name.clone()).or_default();
-        // If the resolver has panicked, the entry keeps a signal that already holds an error. Such a lookup is not joined.
+        // Join the lookup only if it has no result yet. If the resolver has panicked, the entry keeps a signal with an error.
         if let Some(result_signal) = &entry.pending_lookup
             && result_signal.get().is_none()
         {

@@ -1,4 +1,6 @@
 //! The member's side of a join: it verifies the joining node's signatures, and asks the leader to admit the node.
+//!
+//! A *joiner* is a joining node. It holds a join *token*, which is a key pair. An *inspection* is the dry run of a join.
 
 use core::time::Duration;
 use std::net::SocketAddr;
@@ -44,7 +46,7 @@ pub(in crate::quic) fn join_service(
     let (queue_sender, mut queue_receiver) = mpsc::channel(JOINERS_MAX);
     let accept_loop = async move {
         let mut joiner_tasks = JoinSet::new();
-        let audit_log = Arc::default();
+        let audit_log: Arc<AuditLog> = Arc::default();
         while let Some(PendingJoiner { connection, token_accepted }) = queue_receiver.recv().await {
             let joiner_task = serve_joiner(
                 connection,
@@ -101,7 +103,7 @@ struct EncodedResponse {
     outcome: Option<JoinOutcome>,
 }
 
-/// Answers an inspection, the dry run of a join. Returns `None` if the request is malformed.
+/// Answers an inspection. Returns `None` if the request is malformed.
 async fn answer_inspection(
     connection: &Connection,
     request_bytes: &[u8],
@@ -164,7 +166,9 @@ fn verify_signatures(connection: &Connection, request: JoinRequest) -> Result<Jo
     let is_valid = |public_key, signature: &[u8]| {
         UnparsedPublicKey::new(&ED25519, public_key).verify(&challenge, signature).is_ok()
     };
-    if is_valid(joiner.token, &token_signature) && is_valid(joiner.key, &key_signature) {
+    let token_public_key = joiner.token;
+    let node_public_key = joiner.key;
+    if is_valid(token_public_key, &token_signature) && is_valid(node_public_key, &key_signature) {
         Ok(joiner)
     } else {
         Err(JoinRefusal::Forged)
@@ -206,7 +210,7 @@ pub(super) async fn admit(
             JoinOutcome::Welcome(Box::new(Welcome { node, certificate, authorities, members, settings }))
         }
         Err(TokenError::Refused(refusal)) => JoinOutcome::Refused(refusal),
-        // After an unexpected response or any other error, the joining node retries.
+        // `no_leader` is a `Wait`, so the joining node retries after an unexpected response or any other error.
         Ok(_) | Err(_) => JoinOutcome::no_leader(),
     }
 }

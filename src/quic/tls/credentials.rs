@@ -1,6 +1,9 @@
 //! [`Credentials`]: the certificate of a node, a client or an operator, its private key, and the CAs that it trusts.
 //!
-//! Any CA can issue them. The certificate file may also contain intermediate certificates, in any order.
+//! Any CA (*authority*) can issue them. The certificate file may also contain intermediate certificates, in any order.
+//!
+//! The *holder* of a certificate is its subject. A [`Sender`] is the holder's name and certificate ID, by which the cluster
+//! authorizes requests.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -107,10 +110,15 @@ impl Credentials {
         }
         let mut keys = read_keys(key_path)?;
         let leaf = &chain[0];
-        let matching_index =
-            if keys.len() > 1 { keys.iter().position(|key| matches_private_key(leaf, key)) } else { None };
-        // Use the first key if it is the only one, or if none matches. TLS reports a mismatch later.
-        let key = keys.swap_remove(matching_index.unwrap_or(0));
+        let key_index = if keys.len() > 1
+            && let Some(index) = keys.iter().position(|key| matches_private_key(leaf, key))
+        {
+            index
+        } else {
+            // Use the first key if it is the only one, or if none matches. TLS reports a mismatch later.
+            0
+        };
+        let key = keys.swap_remove(key_index);
         Ok(Credentials { authorities, chain, key, identity, sender })
     }
 
@@ -197,7 +205,7 @@ impl Credentials {
                     intermediate[..] == trusted_ca[..] || is_issued_by(intermediate, trusted_ca)
                 })
             };
-        // Extend the trusted CAs by those that they have issued, until none is left to add.
+        // Move the intermediates that a trusted CA has issued to `trusted`, until none is left to move.
         let mut trusted = self.authorities.clone();
         let mut untrusted = self.chain[1..].to_vec();
         while let Some(position) =
@@ -326,7 +334,7 @@ fn read_chain(certificate_path: &Path, key_path: &Path) -> Result<HolderChain, C
     let leaf_index = chain.iter().position(|certificate| Identity::of(certificate).is_ok()).unwrap_or(0);
     let first_leaf = chain.remove(leaf_index);
     chain.insert(0, first_leaf);
-    // A renewed certificate may have been appended to the old one. Of those that have a key, use the one that expires last.
+    // A renewed certificate may have been appended to the old one. Of the leaves with a key, use the one that expires last.
     let mut candidate_leaves = take_other_leaves(&mut chain);
     if !candidate_leaves.is_empty() {
         // Without readable keys, the first certificate stays.
@@ -408,7 +416,7 @@ pub(crate) fn read_pem(path: &Path) -> Result<Vec<u8>, CredentialsError> {
     Ok(lines.join(&b'\n'))
 }
 
-/// Reads a PEM file for a copy that everyone may read. If the file has a private key, this returns only its certificates.
+/// Returns the content of a PEM file, for a world-readable copy. If the file has a private key, returns only its certificates.
 pub(crate) fn read_without_keys(path: &Path) -> Result<Vec<u8>, CredentialsError> {
     if String::from_utf8_lossy(&read_pem(path)?).contains("PRIVATE KEY") {
         return Ok(certificates_in_pem(read_certificates(path)?).into_bytes());

@@ -11,6 +11,9 @@
 //!
 //! A backup can therefore be restored directly into any directory, including a mount point, a symbolic link, or a new
 //! volume with its `lost+found`.
+//!
+//! A [`Folder`] is a handle to a directory: `share` clones it, and `place` describes it for error messages. The *store* is the
+//! log and the snapshots of a node.
 
 use std::ffi::OsStr;
 use std::io::{self, BufWriter, Read, Write};
@@ -44,7 +47,7 @@ pub fn write_file(storage: &mut impl Storage, owner: &Owner, path: &Path) -> Res
     back_up_to(storage, owner, &folder, name)
 }
 
-/// Locks `path` for a new backup, and returns its directory and its file name. The returned folder holds the lock.
+/// Locks `path` for a new backup, and returns its directory, which holds the lock, and its file name.
 pub(crate) fn lock_output(path: &Path) -> Result<(SystemFolder, &str), BackupError> {
     let invalid_name_error = || io::Error::from(io::ErrorKind::InvalidFilename);
     let name = path.file_name().and_then(OsStr::to_str).ok_or_else(invalid_name_error)?;
@@ -52,7 +55,7 @@ pub(crate) fn lock_output(path: &Path) -> Result<(SystemFolder, &str), BackupErr
     if path.exists() {
         return Err(BackupError::Exists(path.display().to_string()));
     }
-    // Other programs may use the directory, so only the file is locked.
+    // Other programs may use the directory, so `of_others` neither creates nor locks it. Only the file is locked.
     let unlocked_folder = SystemFolder::of_others(directory);
     let Some(folder) = unlocked_folder.try_lock_file(&temporary_name(name))? else {
         return Err(BackupError::InProgress(path.display().to_string()));
@@ -71,7 +74,8 @@ pub fn back_up_to(
     folder: &impl Folder,
     name: &str,
 ) -> Result<Contents, BackupError> {
-    write_backup_file(storage, None, owner, folder, name)
+    let state_machine = None;
+    write_backup_file(storage, state_machine, owner, folder, name)
 }
 
 /// Like [`back_up_to`], but includes the database of a [state on disk](crate::state_machine::Stored).
@@ -175,12 +179,12 @@ fn temporary_name(name: &str) -> String {
 }
 
 /// Adapts the positional writes of a file to [`Write`], starting at offset 0.
-struct FileWriter<B> {
-    file: B,
+struct FileWriter<File> {
+    file: File,
     write_offset: u64,
 }
 
-impl<B: FileBytes> Write for FileWriter<B> {
+impl<File: FileBytes> Write for FileWriter<File> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.write(self.write_offset, bytes)?;
         self.write_offset += to_u64(bytes.len());
@@ -258,7 +262,8 @@ impl<R: Read> Backup<R> {
     }
 }
 
-/// Writes the restore marker, unless `folder` has a node's data. Returns whether it did.
+/// Writes the restore marker and removes any disposable store, unless `folder` has a node's data. Returns whether the restore
+/// has begun.
 ///
 /// Unlike [`check_vacant`], this ignores unrelated files: they make the restore fail, but only the marker keeps a node from
 /// bootstrapping a cluster afterwards.
@@ -288,9 +293,8 @@ pub(crate) fn has_node_data<F: Folder>(folder: &F) -> Result<bool, StorageError>
 pub(crate) fn abandon_restore<F: Folder>(folder: &F) -> Result<bool, StorageError> {
     match check_restored(folder) {
         Err(StorageError::Unfinished { .. }) => {
-            remove_store_files(folder)
-                .and_then(|()| remove_marker(folder))
-                .map_err(|error| folder_error(folder, &error))?;
+            remove_store_files(folder).map_err(|error| folder_error(folder, &error))?;
+            remove_marker(folder).map_err(|error| folder_error(folder, &error))?;
             Ok(true)
         }
         Err(error) => Err(error),

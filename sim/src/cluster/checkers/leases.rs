@@ -1,4 +1,4 @@
-//! (Ours) A session expires after its lifetime without use, in cluster time: not earlier, nor much later.
+//! (Ours, not from a paper) A session expires after its lifetime without use, in cluster time: not earlier, nor much later.
 //!
 //! The checker reads the times, sessions and commands from the committed log to compute the entry that ends each
 //! session. It compares that entry with the one at which the state machines were notified of the end.
@@ -6,9 +6,9 @@
 //! A session may expire late while there is no leader or the leader is paused. Once the cluster is healthy again, the
 //! leader must append an entry in time, even if no client sends a command.
 //!
-//! *Cluster time* is the time that leaders write into entries. A *restricted* client is one that the access policy limits to its
-//! grants. `LEASES`, `SESSIONS_END` and `ACCESS_CHANGES` are feature levels. `Knob::X.or(default)` is the value of a limit in
-//! this run, since the simulator may lower it.
+//! A *lease* is a session. *Cluster time* is the time that leaders write into entries, and counts from bootstrap. A *restricted*
+//! client is one that the access policy limits to its grants. `LEASES`, `SESSIONS_END` and `ACCESS_CHANGES` are feature levels.
+//! `Knob::X.or(default)` is the value of a limit in this run, since the simulator may lower it.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -29,6 +29,8 @@ use crate::cluster::app::SessionEnd;
 const OPEN_SESSION_TAG: u32 = 2;
 /// First byte of an entry that begins with its caller: the client that has proposed it.
 const CALLER_TAG: u8 = 7;
+/// One in this many slots of the session table is reserved for unrestricted clients.
+const RESERVED_SLOTS_DIVISOR: usize = 16;
 
 /// The sessions, as the committed log describes them.
 #[derive(Default)]
@@ -50,7 +52,7 @@ pub struct Leases {
 /// What a command of a session does, beside renewing the session.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum CommandEffect {
-    /// Nothing: the session has ended, or the command is a duplicate or empty.
+    /// The session has ended, or the command is a duplicate or empty.
     Nothing,
     /// It is executed.
     Executes,
@@ -104,7 +106,8 @@ impl Leases {
         now_ns: u64,
     ) -> Vec<LogIndex> {
         if let Some(entry_time) = time_in(entry) {
-            self.cluster_time = self.cluster_time.max(entry_time.elapsed());
+            let since_bootstrap = entry_time.elapsed();
+            self.cluster_time = self.cluster_time.max(since_bootstrap);
         }
         let mut expired = Vec::new();
         for (session_id, session) in &self.open_sessions {
@@ -156,9 +159,9 @@ impl Leases {
         let live_sessions = self.open_sessions.values().filter(|session| !session.is_terminated);
         let mut used_slots = live_sessions.clone().count();
         if is_restricted && feature_level >= ACCESS_CHANGES {
-            // For a restricted client, its own sessions count twice, and a part of the table is reserved for other clients.
+            // For a restricted client, its own sessions count twice, and the reserved slots count as used.
             let own_session_count = live_sessions.filter(|session| session.owner == owner).count();
-            let reserved_slots = capacity / 16;
+            let reserved_slots = capacity / RESERVED_SLOTS_DIVISOR;
             used_slots += own_session_count + reserved_slots;
         }
         if used_slots < capacity {
@@ -289,7 +292,8 @@ impl Leases {
 
     /// Checks that no session has expired before the time that its client was promised.
     ///
-    /// `try_excuse(lifetime, ended_at)` returns whether a clock fault explains the early end of a lease, and counts the exemption.
+    /// `try_excuse(lifetime, expired_at)` returns whether a clock fault explains an early expiry, and counts the exemption.
+    /// `expired_at` is in simulated time.
     pub fn check_no_early_expiry(&self, try_excuse: &mut dyn FnMut(Duration, Duration) -> bool) -> Verdict {
         for (SessionEnd { session: session_id, index }, cause) in &self.expected_ends {
             let EndCause::Expired(expiry) = cause else { continue };
@@ -341,8 +345,9 @@ impl Leases {
             );
             return broken(Rule::Leases, description);
         }
-        let checked_until = last_read_index.min(applied_index);
-        let is_missed = |end: &&SessionEnd| end.index <= checked_until && !self.notified_ends.contains(*end);
+        let last_checked_index = last_read_index.min(applied_index);
+        let is_missed =
+            |end: &&SessionEnd| end.index <= last_checked_index && !self.notified_ends.contains(*end);
         if let Some(SessionEnd { session: session_id, index }) = self.expected_ends.keys().find(is_missed) {
             let description =
                 format!("no state machine has learned that session {session_id} ended at index {index}");

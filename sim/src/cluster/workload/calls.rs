@@ -19,7 +19,7 @@ use crate::cluster::checkers::{CallReport, Needs};
 
 /// An error of the library's client.
 pub(super) trait CallError: Display {
-    /// Returns whether the cluster has failed to serve the call. Otherwise the error is its answer, such as a conflict.
+    /// Returns whether the cluster has failed to serve the call. Otherwise the error is a valid answer, such as a conflict.
     fn is_outage(&self) -> bool;
 
     /// Returns whether the error means that the client has lost its access.
@@ -96,9 +96,15 @@ impl Actor {
                 }
                 Ok(_) | Err(_) => None,
             };
-            let may_follow_suspension = access_loss != AccessLoss::NotIndicated;
+            let may_have_lost_access = access_loss != AccessLoss::NotIndicated;
             if !self.has_crashed.load(Ordering::Relaxed) {
-                let report = CallReport { began_ns, node: self.node, needs, failure, may_follow_suspension };
+                let report = CallReport {
+                    began_ns,
+                    node: self.node,
+                    needs,
+                    failure,
+                    may_follow_suspension: may_have_lost_access,
+                };
                 self.report(WorkloadEvent::Called(report));
             }
             result
@@ -108,9 +114,9 @@ impl Actor {
     /// Reports the outcome of an operation that [`Actor::call`] does not wrap. `failure` is `None` if it has succeeded.
     pub(super) fn report_call(&self, began_ns: u64, needs: Needs, failure: Option<String>) {
         // Only a restricted program can lose its access.
-        let may_follow_suspension = self.identity.is_some();
-
-        let report = CallReport { began_ns, node: self.node, needs, failure, may_follow_suspension };
+        let is_restricted = self.identity.is_some();
+        let report =
+            CallReport { began_ns, node: self.node, needs, failure, may_follow_suspension: is_restricted };
         self.report(WorkloadEvent::Called(report));
     }
 
@@ -132,7 +138,7 @@ impl Actor {
 fn is_expected_denial(message: &str) -> bool {
     // Programs send requests that only a later version of the state machine can decode.
     let is_request_too_new = message.contains("cannot decode the request");
-    // They also end sessions that were opened below feature level 5, and so have no owner. The access checker verifies that.
+    // They also end sessions that were opened below feature level 5, and so have no owner. The access checker verifies those denials.
     let is_session_ownerless = message.contains("has no owner");
     is_request_too_new || is_session_ownerless
 }

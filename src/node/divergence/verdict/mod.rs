@@ -3,13 +3,14 @@
 //! The log has only the leader's hashes, and the leader may be the node that is wrong. So a node that another one contradicts
 //! *polls* the members: it sends them its recent hashes, and they reply with theirs. Without a divergence, no node polls.
 //!
-//! A *round* holds the hashes of the members at one [mark](super::comparison) or [audit](super::audits). The leader's hashes
-//! in the log are its *claim*.
+//! A [mark](super::comparison) is a log entry at which all nodes hash their *answers* (the results of their commands) and a small
+//! state. An [audit](super::audits) is one at which they hash a large state. A *round* holds the hashes of the members at one mark or
+//! audit. The leader's hashes in the log are its *claim*.
 //!
 //! | The node is | If | Effect |
 //! |---|---|---|
 //! | outvoted | a quorum agrees on other hashes than its own | unready, unfit to lead, and no linearizable queries |
-//! | suspect | it differs from the leader, and no other voter sides with it or has a third result | unready |
+//! | suspect | it differs from the leader, and no other voter is known to differ from the leader | unready |
 //!
 //! A rare nondeterminism can hit each node in turn, so a verdict has an effect only while a quorum is not outvoted. It ends when a
 //! quorum has this node's state again. A suspect node stops a rolling upgrade when too few nodes answer polls to form a
@@ -44,8 +45,9 @@ pub(in crate::node) struct Verdict {
     supported_versions: (u16, u16),
     /// The recent marks and the last audit, by their indexes in the log.
     rounds: SortedMap<LogIndex, Round>,
+    /// Zero until the first audit.
     last_audit_index: LogIndex,
-    /// Index of the last round that has decided whether this node is outvoted.
+    /// Index of the last round that has decided whether this node is outvoted; zero if none has.
     decided_index: LogIndex,
     /// Whether a quorum has contradicted this node at `decided_index`.
     is_outvoted: bool,
@@ -68,7 +70,7 @@ struct Round {
 struct LeaderClaim {
     hashes: Hashes,
     applied_at: Instant,
-    /// Whether this node had caught up when it applied the claim.
+    /// Whether this node had caught up and was serving when it applied the claim.
     was_in_service: bool,
 }
 
@@ -95,12 +97,16 @@ impl Verdict {
         membership.is_quorum(&serving_members)
     }
 
-    /// Returns the index at which this node is outvoted, if it is, and if `node` contradicts it there.
+    /// Returns the index of the round in which this node was outvoted, if `node` contradicts it in that round.
     pub(in crate::node) fn index_outvoted_by(&self, cx: &Context, node: NodeId) -> Option<LogIndex> {
         let round = self.rounds.get(&self.decided_index)?;
         let own_hashes = round.hashes.get(&cx.config.id)?;
         let peer_hashes = round.hashes.get(&node)?;
-        (self.is_outvoted && round.disagree(own_hashes, peer_hashes)).then_some(self.decided_index)
+        if self.is_outvoted && round.disagree(own_hashes, peer_hashes) {
+            Some(self.decided_index)
+        } else {
+            None
+        }
     }
 
     pub(in crate::node) fn is_suspect(&self, cx: &Context) -> bool {
@@ -118,8 +124,8 @@ impl Verdict {
         self.rounds.insert(cx.applied, Round { feature_level, hashes: SortedMap::new(), leader_claim: None });
         let mark_indexes = self.rounds.keys().copied().filter(|index| *index != self.last_audit_index);
         // Counting from the newest, this is the first mark beyond the limit.
-        let evicted_index = mark_indexes.rev().nth(MARKS_MAX);
-        if let Some(evicted_index) = evicted_index {
+        let excess_mark_index = mark_indexes.rev().nth(MARKS_MAX);
+        if let Some(evicted_index) = excess_mark_index {
             self.rounds.remove(&evicted_index);
         }
     }
@@ -176,7 +182,7 @@ impl Verdict {
         }
     }
 
-    /// Decides from the round at this index whether this node is outvoted, if a quorum has reported enough.
+    /// Decides whether this node is outvoted, if a quorum agrees in the round at `index`. Starts polling if the round is disputed.
     fn decide(&mut self, cx: &Context, index: LogIndex) {
         let round = &self.rounds[&index];
         if index < self.decided_index {

@@ -1,4 +1,6 @@
-//! The network of the simulated hosts: their datagrams, and the resolver of their names.
+//! The network of the simulated hosts: their datagrams, and the DNS resolver.
+//!
+//! `node` is the number of the host on which a node runs. An [`Address`] is one of the DNS names of a host.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -1,6 +1,7 @@
-//! Injects [gray failures](Ailment), and checks at the end of each that the nodes have reported it or recovered from it.
+//! Injects gray failures, and checks at the end of each that the nodes have reported it or recovered from it.
 //!
-//! `host` is the number of a host. The shape and the fault plan have their times in milliseconds, and the world in nanoseconds.
+//! An [`Ailment`] is a kind of gray failure. `host` is the number of a host, counted from 1. The scenario's parameters (its
+//! `shape`) and the `window` of a fault have their times in milliseconds, and the world in nanoseconds.
 
 use rivven_cluster::node::{Lane, Message, Node};
 use rivven_cluster::primitives::to_u64;
@@ -58,7 +59,6 @@ impl<A: Application> World<A> {
         healthy_at_ns
     }
 
-    /// Returns the longest election timeout in nanoseconds.
     fn election_timeout_max(&self) -> u64 {
         self.scenario.shape.election_max * MILLISECOND
     }
@@ -78,6 +78,7 @@ impl<A: Application> World<A> {
             // A node does not connect to itself.
             return (wrong_host != from).then_some(wrong_host);
         }
+        // A host behind a NAT cannot be dialed.
         if self.has_gray_failure(host, Ailment::Nat) { None } else { Some(host) }
     }
 
@@ -89,12 +90,13 @@ impl<A: Application> World<A> {
         let has_entries = matches!(message, Message::Raft(raft::Message { body: Body::Append { .. }, .. }));
         // On the snapshot lane, a leader receives no snapshots, only the requests and acknowledgments of its followers.
         let has_snapshot = message.lane() == Lane::Snapshot && !self.is_active_leader(host);
+        // A starved node receives heartbeats, but cannot catch up.
         if self.has_gray_failure(host, Ailment::Starved) && (has_entries || has_snapshot) {
             return None;
         }
-        let follows_stale_name = self.has_gray_failure(host, Ailment::StaleName)
+        let has_reached_wrong_host = self.has_gray_failure(host, Ailment::StaleName)
             && receiver_id == self.configured_id(self.stale_name_target(host));
-        Some(if follows_stale_name { self.stale_name_target(host) } else { host })
+        Some(if has_reached_wrong_host { self.stale_name_target(host) } else { host })
     }
 
     /// Returns the host to which the stale name of `host` leads: the next one, or the first after the last.
@@ -168,6 +170,7 @@ impl<A: Application> World<A> {
     /// Checks that the nodes report this failure of `host` or have recovered from it, and that they raise no false alarm.
     fn check_diagnosis(&self, host: u64, failure: Ailment) -> Verdict {
         let affected_id = node_id(self.roster.id(host));
+        // The problems in the health reports of all nodes, each with the host that reports it.
         let problems: Vec<_> = self
             .running_nodes()
             .flat_map(|(reporter, node)| {
@@ -185,7 +188,7 @@ impl<A: Application> World<A> {
         let diagnosis_millis = self.scenario.shape.election_max * DIAGNOSIS_TIMEOUTS;
         let is_diagnosed = match failure {
             Ailment::HungDisk => {
-                // `write_time` is at least the age of the write in progress.
+                // Only a write that has hung for long enough must be reported. `write_time` is at least its age.
                 let must_report = affected_node
                     .is_some_and(|node| node.health().write_time.as_millis() >= diagnosis_millis.into());
                 is_reported_by_host("disk_hung") || !must_report
@@ -213,9 +216,9 @@ impl<A: Application> World<A> {
         if is_diagnosed && !problems.iter().any(|(_, problem)| is_false_alarm(problem.kind())) {
             return Ok(());
         }
-        let article = if leader.is_some() { "a" } else { "no" };
+        let a_or_no = if leader.is_some() { "a" } else { "no" };
         let description = format!(
-            "host {host} {failure}; the cluster has {article} leader, and the hosts report {problems:?}"
+            "host {host} {failure}; the cluster has {a_or_no} leader, and the hosts report {problems:?}"
         );
         broken(Rule::Diagnosis, description)
     }

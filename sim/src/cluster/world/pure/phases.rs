@@ -1,8 +1,8 @@
 //! Ends the phases after the faults, and then the run, in the pure world.
 //!
-//! In the first *quiet* phase, from `faults_until` to `quorum_until`, only a minority of the nodes has faults. In the
-//! second, until `work_until`, none has. These times are in milliseconds. See
-//! [`phases`](crate::cluster::world::phases).
+//! Two *quiet* phases follow the faults. In the *minority phase*, from `faults_until` to `quorum_until`, only a minority of
+//! the nodes has faults. In the second phase, until `work_until`, no node has any. These times are fields of the scenario's
+//! `shape`, in milliseconds. See [`phases`](crate::cluster::world::phases).
 
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::StateMachine as _;
@@ -34,7 +34,8 @@ impl<A: Application> World<A> {
         let has_workload_ended = shape.work_until == now_millis;
         if has_workload_ended {
             self.wake_clients();
-            return self.check_end();
+            self.check_end();
+            return;
         }
         let has_minority_phase_ended_early = shape.quorum_until < planned_quorum_until;
         if has_minority_phase_ended_early {
@@ -55,13 +56,15 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Ends the run when every client has its answer and every node that is not lost has caught up.
+    /// Ends the run if every client has its answer and every node that is not lost has caught up. Otherwise schedules the
+    /// next check.
     pub(super) fn check_end(&mut self) {
         self.handle_awaited_state_transfer();
         let now_millis = self.now / MILLISECOND;
         let shape = &self.scenario.shape;
         if now_millis < shape.work_until {
-            return self.queue.push(shape.work_until * MILLISECOND, Event::CheckEnd);
+            self.queue.push(shape.work_until * MILLISECOND, Event::CheckEnd);
+            return;
         }
         let are_clients_idle = self.clients.iter().all(|client| client.worker.is_idle());
         if self.try_end(are_clients_idle) {
@@ -73,11 +76,11 @@ impl<A: Application> World<A> {
 
     /// Checks all nodes once more, and returns whether the run can end.
     fn try_end(&mut self, are_clients_idle: bool) -> bool {
-        for node in self.roster.hosts() {
+        for host_number in self.roster.hosts() {
             // Force the check to include the partitions, although the node has taken no step.
-            self.host(node).has_partition_output = true;
+            self.host(host_number).has_partition_output = true;
             let output_count = 0;
-            self.check_node(node, output_count);
+            self.check_node(host_number, output_count);
         }
         let remaining_nodes = self.roster.remaining_nodes(&self.scenario, &self.effects, &self.checkers);
         let are_all_running = remaining_nodes.is_subset(&self.running_node_ids().collect());
@@ -85,14 +88,15 @@ impl<A: Application> World<A> {
         let fetching_nodes = || self.hosts.iter().filter_map(Host::node).filter(|node| node.lacks_state());
         self.checkers.fetched_bytes =
             fetching_nodes().filter_map(|node| node.health().state_bytes_fetched).sum();
-        let is_work_done = are_clients_idle && self.programs.is_none();
-        let has_caught_up = is_work_done
+        let have_programs_ended = self.programs.is_none();
+        let is_work_done = are_clients_idle && have_programs_ended;
+        let is_cluster_settled = is_work_done
             && are_all_running
             && !fetching_nodes().any(|node| remaining_nodes.contains(&node.status().node.value()));
         // Nodes that were lost in a forced recovery may run again beside the new cluster, and must then stop.
         let have_lost_nodes_stopped = self.check_lost_nodes_stopped();
-        let is_all_done = have_lost_nodes_stopped && has_caught_up;
-        // The fault `decay` may still damage a snapshot. The run waits until all damage is repaired.
+        let is_all_done = have_lost_nodes_stopped && is_cluster_settled;
+        // With `Fault::Decay`, this damages the snapshots once. The run waits until all damage is repaired.
         self.decay_after_workload();
         self.checkers.set_unrepaired_damage(self.describe_unrepaired_store(&remaining_nodes));
         self.phases.try_end(
@@ -110,6 +114,7 @@ impl<A: Application> World<A> {
         self.check_log_sizes();
         let linearizability_result =
             self.checkers.finish(&self.app, &self.scenario, &self.history, &mut self.coverage);
+        // An error means that the search has reached its step limit. A violation is recorded in the checkers.
         self.is_linearizability_undecided = linearizability_result.is_err();
         let processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
         self.coverage.hit_many(Mark::ReadByLease, processes.map(Process::reads_by_lease).sum());

@@ -1,7 +1,8 @@
 //! The host of all clients in the turmoil world.
 //!
 //! *Workers* send the calls of the application. *Programs* are the other tasks of the workload, such as producers and
-//! operators. Each has an [`Actor`], through which it opens clients and reports to the checkers.
+//! operators. Each has an [`Actor`], through which it opens clients and reports to the checkers. The `shape` holds the
+//! parameters of the scenario, and the `site` what all hosts share.
 
 use core::time::Duration;
 use std::error::Error;
@@ -37,12 +38,12 @@ struct ClientHost {
     renewals: Renewals,
     /// Addresses at which clients look for nodes.
     addresses: Vec<PeerName>,
-    /// Credentials of the nodes that have joined with a token, with which their hosts start them.
+    /// Credentials that nodes have received for a join token. A host reads them here when it starts its node.
     enrolled_credentials: EnrolledCredentials,
 }
 
 impl ClientHost {
-    /// Binds a simulated socket on the host of the clients, which is never paused.
+    /// Returns a QUIC environment with a new socket on the host of the clients, which is never paused.
     fn bind_socket(&self, seed: Seed) -> io::Result<Environment> {
         self.network.environment(Host::CLIENTS, ANY_PORT, seed, PauseGate::default())
     }
@@ -74,6 +75,7 @@ impl WorkloadEnvironment for ClientHost {
         let quic_environment = self.bind_socket(seed);
         let enrolled_credentials = Arc::clone(&self.enrolled_credentials);
         Box::pin(async move {
+            // The same key in two forms, for rcgen and for rustls.
             let (signing_key, private_key) = key_pair(seed)?;
             let welcome = config.enroll(&quic_environment?, &signing_key.serialize_pem()).await?;
             let credentials = welcome.credentials(cluster_name(), private_key.into());
@@ -114,17 +116,15 @@ pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<()
     tasks.spawn(Programs::of(&scenario, &app, &workload, &workload_environment).run());
     for client_number in 1..=shape.clients {
         let worker_seed = seed.child("client", client_number);
-        let short_timeout = Duration::from_millis(shape.patience);
+        let short_timeout_ms = shape.patience;
+        let short_timeout = Duration::from_millis(short_timeout_ms);
         let long_timeout = Duration::from_millis(shape.timeout_after_faults_ms());
+        let long_timeout_seed = worker_seed.child("patient", 0);
         let worker = Worker {
             number: client_number,
             app: app.clone(),
             short_timeout_client: workload_environment.client(Caller::Client, short_timeout, worker_seed),
-            long_timeout_client: workload_environment.client(
-                Caller::Client,
-                long_timeout,
-                worker_seed.child("patient", 0),
-            ),
+            long_timeout_client: workload_environment.client(Caller::Client, long_timeout, long_timeout_seed),
             history: Arc::clone(&history),
             trace: Arc::clone(&trace),
             actor: workload.actor(&workload_environment, worker_seed),

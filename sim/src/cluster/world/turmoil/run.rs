@@ -1,7 +1,9 @@
 //! One run of the turmoil world: advances the hosts, the clients and the plan of faults tick by tick.
 //!
 //! `node` is the number of the host on which a node runs. Turmoil's [`Sim::bounce`] restarts a host. The `site` holds
-//! what all hosts share, such as the network and the checkers.
+//! what all hosts share, such as the network and the checkers, and the `shape` the parameters of the scenario. An
+//! [`Installation`] is the state of a host that survives restarts. A [`Window`] is a fault with the times at which it
+//! `begins` and `ends`, in milliseconds.
 
 use core::cmp::Reverse;
 use core::time::Duration;
@@ -57,7 +59,6 @@ pub fn run(scenario: &Scenario, options: Options, report: &mut Report) {
 
 /// A scheduled step of the plan of faults.
 struct FaultStep {
-    /// Time of the step, in milliseconds.
     at: u64,
     fault_index: usize,
     kind: StepKind,
@@ -74,14 +75,13 @@ enum StepKind {
 /// A power loss that waits for a write.
 struct PendingCrash {
     fault_index: usize,
-    /// Time since which it waits, in milliseconds.
     waiting_since: u64,
 }
 
 /// Progress of an *operation*: a fault that an operator carries out, such as a forced recovery.
 #[derive(Default)]
 pub(super) struct OperationProgress {
-    /// Whether the forced recovery has started. It does only if the survivor is a member.
+    /// Whether the forced recovery has started, which it does only if the surviving node is a member.
     pub(super) has_recovery_begun: bool,
     /// The backup that the operator has taken, until it is restored.
     pub(super) backup: Option<OfflineBackup>,
@@ -171,10 +171,11 @@ impl Run {
     fn run_to_end(&mut self) {
         // Seed the randomness of TLS.
         entropy::seed_rng(self.shared.site.seed);
+        let planned_duration_millis = self.scenario.shape.ends;
         let mut sim = turmoil::Builder::new()
             .rng_seed(self.shared.site.seed.stream("turmoil", 0).draw())
             .epoch(UNIX_EPOCH)
-            .simulation_duration(Duration::from_millis(self.scenario.shape.ends * OVERRUN_FACTOR_MAX))
+            .simulation_duration(Duration::from_millis(planned_duration_millis * OVERRUN_FACTOR_MAX))
             .tick_duration(Duration::from_millis(1))
             .build();
         self.add_hosts(&mut sim);
@@ -192,7 +193,7 @@ impl Run {
     }
 
     fn add_hosts(&self, sim: &mut Sim<'_>) {
-        // Even an idle host costs time in each tick.
+        // The spare host is added only if it is needed, because even an idle host costs time in each tick.
         let needs_spare = self.scenario.faults.iter().any(|window| window.fault == Fault::ScaleUp);
         let node_count = self.scenario.shape.nodes;
         let host_count = if needs_spare { node_count + 1 } else { node_count };
@@ -250,7 +251,7 @@ impl Run {
                 continue;
             }
             let begins = step_kind == StepKind::Begin;
-            // This alone begins or ends a fault of the network or a slow sync.
+            // Network faults and slow syncs need only this call.
             self.shared.site.toggle_fault(self.now_millis, &window, begins);
             if begins { self.begin_fault(sim, fault_index, &window) } else { self.end_fault(sim, &window) }
         }
@@ -388,7 +389,7 @@ impl Run {
         for (node, fault_index) in due_crashes {
             let fault = self.scenario.faults[fault_index].fault.clone();
             let interrupted_write = self.crash(sim, node, fault.power_loss_mode());
-            // The fault counts only if it had its distinctive effect, such as a torn write.
+            // The fault counts only if the loss is typical of its crash mode, such as a torn write.
             if let InterruptedWrite::Lost { is_typical: true } = interrupted_write {
                 self.count_effect(node, fault.kind());
             }
@@ -402,7 +403,7 @@ impl Run {
         let hardware = self.hardware(node).clone();
         let stream_key = process_key(node, *lock(&hardware.start_count));
         let mut rng = self.shared.site.seed.stream("power loss", stream_key);
-        // Cut the disk first: writes that a process makes while it ends must not be saved.
+        // Crash the disk first: writes that a process makes while it ends must not be saved.
         let interrupted_write = lock(&hardware.disk).cut(crash_mode, &mut rng);
         // Announce the next process already, so that the coverage forgets what it has seen of this one.
         lock(&self.shared.site.coverage).on_start(node);
@@ -441,6 +442,7 @@ impl Run {
             records: trace.record_count(),
             hash: trace.hash(),
             undecided: self.is_linearizability_undecided,
+            // Most checks stop after a fault that Raft does not tolerate.
             forgiven: checkers.has_stopped_checking(),
             violation: checkers.violation().cloned(),
         };
