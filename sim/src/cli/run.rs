@@ -65,10 +65,10 @@ pub fn run(Arguments { source, save, outputs }: Arguments) -> Result<Status, Str
 
 /// Runs a scenario file, or replays a flight recording.
 pub fn replay(arguments: ReplayArguments) -> Result<Status, String> {
-    if let Some(path) = &arguments.flight.flight {
+    if let Some(recording_path) = &arguments.flight.flight {
         let timeline = None;
         let trace = Trace::new(trace_writer(&arguments.outputs)?, timeline);
-        let result = super::flight::replay_and_print(path, &arguments.flight, trace)?;
+        let result = super::flight::replay_and_print(recording_path, &arguments.flight, trace)?;
         return Ok(Status::passed_if(result.has_passed));
     }
     let Some(file) = &arguments.file else { return Err("specify a scenario file or --flight".to_owned()) };

@@ -75,11 +75,11 @@ impl Context {
     /// Records the length of the longest command that a member's full disk accepts.
     ///
     /// The member sends this limit after its fitness report. It is ignored if that report is missing.
-    pub(in crate::node) fn record_command_limit(&mut self, node: NodeId, limit: Option<u64>) {
+    pub(in crate::node) fn record_command_limit(&mut self, node: NodeId, command_bytes_max: Option<u64>) {
         if let Some(peer_report) = self.reports.peers.get_mut(&node)
             && let Some(fitness_report) = &mut peer_report.fitness
         {
-            fitness_report.command_limit = limit;
+            fitness_report.command_limit = command_bytes_max;
         }
     }
 

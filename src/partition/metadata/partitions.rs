@@ -172,11 +172,11 @@ impl Metadata {
             return Err(Refusal::NotInSync(leader));
         }
         let is_still_recovering = partition.is_recovering && !alteration.is_recovered;
-        for (node, proposed_epoch) in &alteration.in_sync {
-            let current_epoch = self.node(*node).map(|node_record| node_record.epoch);
+        for (node, proposed_node_epoch) in &alteration.in_sync {
+            let current_node_epoch = self.node(*node).map(|node_record| node_record.epoch);
             let is_valid_member = partition.replicas.contains(node)
                 && self.is_active(*node)
-                && current_epoch == Some(*proposed_epoch);
+                && current_node_epoch == Some(*proposed_node_epoch);
             // Until the leader has recovered from an unclean election, no follower can join the ISR.
             let joins_too_early = is_still_recovering && *node != leader;
             if !is_valid_member || joins_too_early {

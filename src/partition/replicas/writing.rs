@@ -74,7 +74,7 @@ impl Replicas {
     /// it is durable, the caller passes the marks to [`written`](Replicas::written).
     #[must_use]
     pub fn close_batch(&mut self) -> (Vec<Change>, Marks) {
-        let mut commit_changes = Vec::new();
+        let mut high_watermark_changes = Vec::new();
         let bytes = core::mem::take(&mut self.open_bytes);
         let mut replica_marks = Vec::new();
         for id in core::mem::take(&mut self.unwritten) {
@@ -83,11 +83,14 @@ impl Replicas {
             let ClosedWrite { mark, new_high_watermark } = hosted.close_batch();
             replica_marks.push(ReplicaMark { partition: id, incarnation: hosted.incarnation, mark });
             if let Some(high_watermark) = new_high_watermark {
-                commit_changes.push(Change { partition: id, what: What::Committed(high_watermark) });
+                high_watermark_changes.push(Change { partition: id, what: What::Committed(high_watermark) });
             }
         }
         self.in_flight_bytes = bytes;
-        (commit_changes, Marks { marks: replica_marks, bytes, accepted_bytes: self.usage.accepted_bytes })
+        (
+            high_watermark_changes,
+            Marks { marks: replica_marks, bytes, accepted_bytes: self.usage.accepted_bytes },
+        )
     }
 
     /// Reports that a closed write batch is durable.

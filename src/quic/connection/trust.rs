@@ -167,7 +167,7 @@ impl TrustedPeer {
             })?;
             let certificates = self.chain.iter().chain(authorities.iter());
             let future_expiries =
-                certificates.filter_map(expiry_unix_secs).filter(|expires| *expires >= now.as_secs());
+                certificates.filter_map(expiry_unix_secs).filter(|expires_at| *expires_at >= now.as_secs());
             self.valid_until_unix_secs = future_expiries.min().unwrap_or(NEVER_EXPIRES);
             self.verified_revision = revision;
         }
@@ -186,7 +186,7 @@ pub(super) fn verify_client_chain(
 ) -> Result<(), String> {
     let mut roots = RootCertStore::empty();
     for authority in authorities {
-        let has_expired = expiry_unix_secs(authority).is_some_and(|expires| expires < now.as_secs());
+        let has_expired = expiry_unix_secs(authority).is_some_and(|expires_at| expires_at < now.as_secs());
         if !has_expired {
             roots.add(authority.clone()).map_err(|error| error.to_string())?;
         }

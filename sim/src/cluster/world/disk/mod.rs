@@ -250,20 +250,20 @@ impl NodeDisk {
         self.folder().is_some_and(SimFolder::has_pending_name_change)
     }
 
-    /// Ends the process with a crash of the kind `cut`, and decides what happens to the write in progress.
-    pub(super) fn cut(&mut self, cut: CrashMode, rng: &mut Stream) -> InterruptedWrite {
+    /// Ends the process with a crash of the kind `crash_mode`, and decides what happens to the write in progress.
+    pub(super) fn cut(&mut self, crash_mode: CrashMode, rng: &mut Stream) -> InterruptedWrite {
         // With the clone, the draws for the log do not depend on whether there is a database.
-        self.database.cut(cut, &mut rng.clone());
-        self.cut_log(cut, rng)
+        self.database.cut(crash_mode, &mut rng.clone());
+        self.cut_log(crash_mode, rng)
     }
 
-    /// Like [`cut`](Self::cut), for the log only.
-    pub(super) fn cut_log(&mut self, cut: CrashMode, rng: &mut Stream) -> InterruptedWrite {
+    /// Like [`crash_mode`](Self::cut), for the log only.
+    pub(super) fn cut_log(&mut self, crash_mode: CrashMode, rng: &mut Stream) -> InterruptedWrite {
         self.run_deferred_write();
         self.pending_write = None;
         match &mut self.log {
             LogDisk::Model(disk) => disk.cut(rng),
-            LogDisk::Production(disk) => disk.cut(cut, rng),
+            LogDisk::Production(disk) => disk.cut(crash_mode, rng),
         }
     }
 

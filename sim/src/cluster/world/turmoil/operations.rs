@@ -70,9 +70,9 @@ impl Run {
         match &window.fault {
             Fault::Recovery { node } if self.operation.has_recovery_begun => {
                 self.crash(sim, *node, CrashMode::Killed);
-                let has_state = lock(&self.hardware(*node).disk)
+                let can_survive = lock(&self.hardware(*node).disk)
                     .can_continue_alone(self.binary(*node), &store_owner(*node));
-                if !has_state {
+                if !can_survive {
                     return lock(&self.shared.site.checkers).stop_checking(Exemption::SurvivorLacksState);
                 }
                 let survivor_state =
@@ -142,10 +142,10 @@ impl Run {
     }
 
     /// Returns the application, and the release that is installed on a host.
-    fn binary(&self, host: u64) -> Binary<'_, DefaultApp> {
+    fn binary(&self, node: u64) -> Binary<'_, DefaultApp> {
         Binary {
             app: &self.shared.app,
-            release: lock(&self.shared.roster).app_release(host, self.now_millis),
+            release: lock(&self.shared.roster).app_release(node, self.now_millis),
         }
     }
 

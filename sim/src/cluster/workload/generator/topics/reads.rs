@@ -87,8 +87,8 @@ fn claim_explanation(actor: &Actor, node: NodeId, explanation: Explanation) {
 
 /// Lists the replica moves, and claims that in some state they match the running reassignments.
 async fn list_moves(actor: &Actor, manager: &PartitionManager) -> CallResult {
-    let list = actor.call(manager.moves()).await.ok()?;
-    actor.claim(When::ANY_SO_FAR, list, |list, state| {
+    let move_list = actor.call(manager.moves()).await.ok()?;
+    actor.claim(When::ANY_SO_FAR, move_list, |move_list, state| {
         let is_running = |listed_move: &Move| {
             let record = state.metadata.partition(listed_move.partition);
             let reassignment = record.and_then(|record| record.reassignment.as_deref());
@@ -98,12 +98,13 @@ async fn list_moves(actor: &Actor, manager: &PartitionManager) -> CallResult {
         };
         let running_count =
             state.metadata.all_partitions().filter(|(_, record)| record.reassignment.is_some()).count();
-        let mut copying_moves = list
+        let mut copying_moves = move_list
             .moves
             .iter()
             .filter(|listed_move| matches!(listed_move.progress, MoveProgress::Copying { .. }));
-        let listed_running_count = list.moves.iter().filter(|listed_move| is_running(listed_move)).count();
-        let is_truncated = list.omitted > 0;
+        let listed_running_count =
+            move_list.moves.iter().filter(|listed_move| is_running(listed_move)).count();
+        let is_truncated = move_list.omitted > 0;
         Some(copying_moves.all(is_running) && (listed_running_count == running_count || is_truncated))
     });
     Some(())
