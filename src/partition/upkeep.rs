@@ -124,12 +124,12 @@ impl OffsetRanges {
         if offsets.is_empty() {
             return;
         }
-        while let Some(range) = self.last_starting_before(partition, offsets.end)
-            && offsets.start < range.end
+        while let Some(existing) = self.last_starting_before(partition, offsets.end)
+            && offsets.start < existing.end
         {
-            self.0.remove(&(partition, range.start));
-            let part_before = range.start..offsets.start;
-            let part_after = offsets.end..range.end;
+            self.0.remove(&(partition, existing.start));
+            let part_before = existing.start..offsets.start;
+            let part_after = offsets.end..existing.end;
             for part in [part_before, part_after] {
                 if !part.is_empty() {
                     self.0.insert((partition, part.start), part.end);

@@ -190,17 +190,18 @@ impl Replies {
         Backlog { requests: self.queued.len(), bytes: self.queued_bytes }
     }
 
-    /// Returns whether the limits allow `request` in addition to `pending`, the node's backlog of reads in all of its queues.
+    /// Returns whether the limits allow `request` in addition to `total_backlog`, the node's backlog of reads in all of its queues.
     pub(in crate::node) fn has_capacity(
         &self,
         request: &ReadRequest,
-        pending: Backlog,
+        total_backlog: Backlog,
         limits: &Limits,
     ) -> bool {
         if matches!(request, ReadRequest::Status) {
             return self.status_requests.len() < STATUS_REQUESTS_MAX;
         }
-        pending.requests < limits.reads_max && pending.bytes + request.query_bytes() <= limits.reads_bytes_max
+        total_backlog.requests < limits.reads_max
+            && total_backlog.bytes + request.query_bytes() <= limits.reads_bytes_max
     }
 
     /// Removes the next request to answer. Status requests come first.

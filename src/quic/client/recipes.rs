@@ -375,8 +375,8 @@ impl Lease {
         value: Option<Bytes>,
     ) -> Result<LogIndex, ClientError> {
         let session = self.session();
-        let add_entry = key_guard.place.entry(value);
-        let result = session.transact_prefixed(&add_entry).await;
+        let add_entry_transaction = key_guard.place.entry(value);
+        let result = session.transact_prefixed(&add_entry_transaction).await;
         // A denied command has written no key.
         key_guard.is_released = result.as_ref().is_err_and(|error| error.denial().is_some());
         // The token is the log index of the transaction.

@@ -64,12 +64,12 @@ const SHARED_KEY_SUFFIX: &[u8] = b"shared";
 fn queue_entries(changes: &[Change<Entry>]) -> SortedMap<LogIndex, QueueEntry<'_>> {
     let mut entries = SortedMap::new();
     for change in changes.iter().filter(|change| change.key.starts_with(RECIPE_PREFIX.as_bytes())) {
-        let Some(stored) = change.after.as_ref().or(change.before.as_ref()) else { continue };
+        let Some(stored_value) = change.after.as_ref().or(change.before.as_ref()) else { continue };
         // Only a key that is bound to a session is an entry.
-        if stored.session.is_some() {
+        if stored_value.session.is_some() {
             let is_deletion = change.after.is_none();
             let entry = QueueEntry { key: &change.key, deletion_index: is_deletion.then_some(change.at) };
-            entries.insert(stored.created, entry);
+            entries.insert(stored_value.created, entry);
         }
     }
     entries
@@ -88,9 +88,9 @@ fn admits(grant_rule: GrantRule, other_count: usize, exclusive_count: usize) -> 
 
 /// Checks a holder against the entries that its queue had in the log when it proceeded.
 fn check_log_order(tenure: &Tenure, entries: &SortedMap<LogIndex, QueueEntry<'_>>) -> Verdict {
-    let all_entries = || entries.iter().filter(|(_, entry)| entry.key.starts_with(&tenure.queue_prefix));
+    let entries_of_queue = || entries.iter().filter(|(_, entry)| entry.key.starts_with(&tenure.queue_prefix));
     let entries_at = |index: LogIndex| {
-        all_entries().filter(move |(token, entry)| {
+        entries_of_queue().filter(move |(token, entry)| {
             **token <= index && entry.deletion_index.is_none_or(|deletion_index| index < deletion_index)
         })
     };
@@ -112,7 +112,7 @@ fn check_log_order(tenure: &Tenure, entries: &SortedMap<LogIndex, QueueEntry<'_>
     }
     if let GrantRule::Participants(required_count) = tenure.grant_rule {
         // A barrier can only become full when a participant arrives, and a token is the index of that arrival.
-        let mut arrival_indexes = all_entries()
+        let mut arrival_indexes = entries_of_queue()
             .map(|(token, _)| *token)
             .filter(|token| (tenure.token..=tenure.proceeded_by_index).contains(token));
         let was_full = arrival_indexes.any(|index| entries_at(index).count() >= required_count);

@@ -123,15 +123,15 @@ impl NodeView {
     fn add_replicas<S: StateMachine>(&mut self, node: &Node<S>) {
         let Some(replicas) = node.replicas() else { return };
         let mut omitted_count = 0;
-        for (index, (partition, replica)) in replicas.iter().enumerate() {
+        for (position, (partition, replica)) in replicas.iter().enumerate() {
             let partition_metadata = &replica.view().partition;
             let high_watermark = replica.high_watermark();
             let log = replica.log();
-            if index == 0 {
+            if position == 0 {
                 self.leader_epoch = saturating_i64(partition_metadata.leader_epoch.value());
                 self.high_watermark = saturating_i64(high_watermark.value());
             }
-            if index >= DESCRIBED_PARTITIONS_MAX {
+            if position >= DESCRIBED_PARTITIONS_MAX {
                 omitted_count += 1;
                 continue;
             }

@@ -80,13 +80,13 @@ impl NeededPartitions<'_> {
         let detect_stall = async {
             sleep(PROBE_DELAY).await;
             let unresponsive_leader = self.describe_unresponsive_leader().await;
-            if let Some(awaited) = self.describe_missing_leader().or(unresponsive_leader) {
-                return awaited;
+            if let Some(stall_cause) = self.describe_missing_leader().or(unresponsive_leader) {
+                return stall_cause;
             }
             loop {
                 sleep(NOTICE_DELAY).await;
-                if let Some(awaited) = self.describe_missing_leader() {
-                    return awaited;
+                if let Some(stall_cause) = self.describe_missing_leader() {
+                    return stall_cause;
                 }
             }
         };

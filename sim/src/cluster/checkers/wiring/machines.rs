@@ -64,9 +64,9 @@ impl Checkers {
 
     /// Checks that a snapshot that `node` saves can be decoded without loss. Most runs check only a sample.
     pub fn on_snapshot_save(&mut self, app: &impl Application, node: u64, snapshot: &Snapshot) {
-        let is_checked = self.expects_unreadable_state
+        let is_sampled = self.expects_unreadable_state
             || snapshot.at.index.value().is_multiple_of(SNAPSHOT_SAMPLE_INTERVAL);
-        if !is_checked {
+        if !is_sampled {
             return;
         }
         let Ok((cluster_state, machine_bytes)) = ClusterState::restore(&snapshot.state) else { return };
@@ -158,9 +158,9 @@ impl Checkers {
         durable: &Durable,
     ) {
         let Some(database) = database else { return };
-        let Some(log_continues_at) = durable.continues_at() else { return };
-        self.databases.adopt(app, &database, log_continues_at);
-        self.applied_commands.adopt_database(database.index, log_continues_at);
+        let Some(resume_index) = durable.continues_at() else { return };
+        self.databases.adopt(app, &database, resume_index);
+        self.applied_commands.adopt_database(database.index, resume_index);
     }
 
     /// Checks that the journal of recent commands in a node's database exceeds its target size only by what the peers that

@@ -214,7 +214,7 @@ impl Accountant<'_> {
                 actor.call(Client::transact(&self.keyspace.client, &transaction)).await
             }
         };
-        let transacted = if actor.injects_fault_one_in(20) {
+        let transaction_result = if actor.injects_fault_one_in(20) {
             // The call is abandoned, and may still take effect.
             let Ok(result) = timeout(actor.random_millis(1, 50), request).await else { return Ok(None) };
             result?
@@ -222,17 +222,17 @@ impl Accountant<'_> {
             request.await?
         };
         // Both branches of the transaction end with a scan of the accounts.
-        let page = if let Some(Outcome::Scanned(page)) = transacted.outcomes.last() {
+        let page = if let Some(Outcome::Scanned(page)) = transaction_result.outcomes.last() {
             Some(page.clone())
         } else {
             None
         };
         if is_in_session {
-            actor.observe(Observation::Executed { session: session.id(), at: transacted.at });
+            actor.observe(Observation::Executed { session: session.id(), at: transaction_result.at });
         }
         // `at` is the log index of the transaction.
-        actor.require(transacted.at > commit_index_before, &transacted);
-        actor.observe(Observation::Transacted(self.keyspace.transacted_in_store(transacted)));
+        actor.require(transaction_result.at > commit_index_before, &transaction_result);
+        actor.observe(Observation::Transacted(self.keyspace.transacted_in_store(transaction_result)));
         Ok(page)
     }
 
@@ -286,29 +286,30 @@ impl Accountant<'_> {
         let Accountant { actor, keyspace, .. } = self;
         let window = actor.linearization_window();
         let key = keyspace.random_account(actor);
-        let stored_key = keyspace.key_in_store(&key);
-        let stored_range = keyspace.range_in_store(keyspace.accounts_range());
+        let key_in_store = keyspace.key_in_store(&key);
+        let range_in_store = keyspace.range_in_store(keyspace.accounts_range());
         let makes_mistakes = actor.shape().blunders;
         if makes_mistakes && actor.one_in(3) {
-            self.read_stale(stored_key).await;
+            self.read_stale(key_in_store).await;
             return;
         }
         match actor.below(4) {
             0 => {
                 let Ok(value) = actor.call(keyspace.client.get(key)).await else { return };
-                actor.claim(window, value, move |value, state| state.has_value(&stored_key, value.as_ref()));
+                actor
+                    .claim(window, value, move |value, state| state.has_value(&key_in_store, value.as_ref()));
             }
             1 => {
                 let Ok(version) = actor.call(keyspace.client.version(key)).await else { return };
                 actor.claim(window, version, move |version, state| {
-                    Some(state.version(&stored_key)? == *version)
+                    Some(state.version(&key_in_store)? == *version)
                 });
             }
             2 => {
                 let request = Client::count(&keyspace.client, keyspace.accounts_range());
                 let Ok(count) = actor.call(request).await else { return };
                 actor.claim(window, count, move |count, state| {
-                    Some(to_u64(state.entries(&stored_range)?.len()) == *count)
+                    Some(to_u64(state.entries(&range_in_store)?.len()) == *count)
                 });
             }
             _ => {
@@ -317,11 +318,11 @@ impl Accountant<'_> {
                 };
                 let entries: Vec<_> =
                     entries.into_iter().map(|(key, entry)| (keyspace.key_in_store(&key), entry)).collect();
-                let may_have_pages = may_need_several_pages(entries.len());
+                let may_span_pages = may_need_several_pages(entries.len());
                 actor.claim(window, entries, move |entries, state| {
                     // Without a history, the pages of one read may show different states.
-                    let may_mix_states = may_have_pages && !state.has_history;
-                    Some(state.entries(&stored_range)? == *entries || may_mix_states)
+                    let may_mix_states = may_span_pages && !state.has_history;
+                    Some(state.entries(&range_in_store)? == *entries || may_mix_states)
                 });
             }
         }

@@ -72,8 +72,8 @@ impl Peers {
     /// Draws a record for `id` whose epoch is usually close to the one in the table of `swim`.
     pub(super) fn random_record(&mut self, swim: &Swim, id: NodeId) -> Record {
         let mut record = initial_record(id);
-        let held_epoch = swim.member(id).map_or(record.epoch, |member| member.record.epoch);
-        let same = held_epoch.value();
+        let table_epoch = swim.member(id).map_or(record.epoch, |member| member.record.epoch);
+        let same = table_epoch.value();
         let older = same - 1;
         let newer = same + 1;
         let next_generation = same + (1 << GENERATION_SHIFT);
@@ -84,7 +84,7 @@ impl Peers {
             // An epoch that cannot be refuted.
             0 => record.epoch = Epoch::new(u64::MAX),
             // A jump of the incarnation that is twice as large as a member accepts in an accusation.
-            1 => record.epoch = Epoch::new(held_epoch.value() + (1 << 21)),
+            1 => record.epoch = Epoch::new(table_epoch.value() + (1 << 21)),
             // An address that cannot be dialed.
             2 => record.address.set_port(0),
             // An earlier or a later process than the initial one, whose boot number is 1.
