@@ -199,8 +199,8 @@ impl Disk for ThreadDisk {
         }
     }
 
-    fn build(&mut self, job: Frozen) {
-        self.run_in_pool(|_| match catch_panic(|| job.write()) {
+    fn build(&mut self, frozen_state: Frozen) {
+        self.run_in_pool(|_| match catch_panic(|| frozen_state.write()) {
             Ok(encoded_state) => Completion::Built(encoded_state),
             // `Built` cannot carry an error, so a failed build is reported as a failed save.
             Err(panic) => {

@@ -490,24 +490,25 @@ fn effective_timing(config: &SwimConfig) -> Timing {
     if config.suspect_timeout_ms != SUSPECT_TIMEOUT_UNSET {
         requested_timing.suspicion_min = Some(Duration::from_millis(config.suspect_timeout_ms));
     }
-    let effective = apply_protocol_period(requested_timing, Duration::from_millis(config.protocol_period_ms));
+    let adjusted_timing =
+        apply_protocol_period(requested_timing, Duration::from_millis(config.protocol_period_ms));
 
     let has_custom_period = requested_timing.period != Timing::LAN.period;
-    if has_custom_period && requested_timing.period != effective.period {
+    if has_custom_period && requested_timing.period != adjusted_timing.period {
         tracing::warn!(
             "`timing.period` is {:?}, but `protocol_period_ms` makes it {:?}",
             requested_timing.period,
-            effective.period
+            adjusted_timing.period
         );
     }
     let has_custom_probe_timeout = requested_timing.probe_timeout != Timing::LAN.probe_timeout;
-    if has_custom_probe_timeout && requested_timing.probe_timeout != effective.probe_timeout {
+    if has_custom_probe_timeout && requested_timing.probe_timeout != adjusted_timing.probe_timeout {
         tracing::warn!(
             "`timing.probe_timeout` is lowered to {:?}, which is half of the period",
-            effective.probe_timeout
+            adjusted_timing.probe_timeout
         );
     }
-    effective
+    adjusted_timing
 }
 
 /// Replaces the period of `timing` with `protocol_period`.

@@ -218,13 +218,13 @@ impl Space {
     pub(super) fn command_limit(&self) -> Option<u64> {
         let usable_bytes = self.usable_bytes()?;
         let nearly_full_bytes = self.reserve_bytes / 16 * 7;
-        let mut limit = self.space_budget.command_limit();
+        let mut length_max = self.space_budget.command_limit();
         if usable_bytes < nearly_full_bytes {
-            let nearly_full_limit =
+            let nearly_full_length_max =
                 self.space_budget.left.saturating_mul(COMMAND_LIMIT_SCALE_BYTES) / self.reserve_bytes;
-            limit = limit.min(nearly_full_limit);
+            length_max = length_max.min(nearly_full_length_max);
         }
-        self.is_full.then_some(limit)
+        self.is_full.then_some(length_max)
     }
 
     /// Returns the limit on the total [cost](disk_cost) of the commands before the next measurement: half of the
