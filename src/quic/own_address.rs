@@ -115,7 +115,7 @@ struct HostAddresses {
     up_ips: BTreeSet<IpAddr>,
     /// The addresses of the interfaces that are down.
     down_ips: BTreeSet<IpAddr>,
-    /// The addresses of the cluster's members that have the port of this node.
+    /// The addresses of the cluster's members that have the port of this node, so that each could be this node's own.
     member_ips: BTreeSet<IpAddr>,
 }
 
@@ -123,6 +123,7 @@ impl HostAddresses {
     /// Chooses the address to advertise. Prefers IPv4 if both address families have a candidate.
     fn choose(&self) -> Result<IpAddr, NoOwnAddress> {
         let usable_up_ips = self.usable_among(&self.up_ips);
+        // The known address is the one that both this host and the list of members have.
         let own_member_ips = usable_up_ips.intersection(&self.member_ips).copied().collect();
         let known_ip = sole_ip(&own_member_ips);
         if known_ip.is_none()
@@ -135,11 +136,7 @@ impl HostAddresses {
             .map(|sources| self.usable_among(sources))
             .filter(|sources| !sources.is_empty())
             .collect();
-        let common_sources = usable_sources_by_peer
-            .iter()
-            .cloned()
-            .reduce(|common, sources| common.intersection(&sources).copied().collect());
-        let Some(common_sources) = common_sources else {
+        let Some(common_sources) = intersection_of(&usable_sources_by_peer) else {
             // No peer has a route from a usable address.
             return match known_ip {
                 Some(known_ip) => Ok(known_ip),
@@ -171,7 +168,8 @@ impl HostAddresses {
             return Err(NoOwnAddress::NoRoute);
         }
         // A member may change its address without a route to confirm it only if its cluster has no other member.
-        if self.member_ips.len() > 1 {
+        let has_other_members = self.member_ips.len() > 1;
+        if has_other_members {
             return Err(NoOwnAddress::KnownAddressMissing);
         }
         if usable_up_ips.is_empty() {
@@ -213,6 +211,11 @@ impl HostAddresses {
         !self.sources_by_peer.is_empty()
             && self.sources_by_peer.iter().all(|sources| sources.as_ref().is_some_and(is_local))
     }
+}
+
+/// Returns the addresses that are in all of the sets, or `None` if there is no set.
+fn intersection_of(sets: &[BTreeSet<IpAddr>]) -> Option<BTreeSet<IpAddr>> {
+    sets.iter().cloned().reduce(|common, set| common.intersection(&set).copied().collect())
 }
 
 /// Returns the only IPv4 address, or the only IPv6 address if there is no IPv4 one. Returns `None` if there are several.

@@ -2,7 +2,7 @@
 //!
 //! raft-rs returns its work in numbered `Ready`s. Each contains data to make durable, messages that may be sent
 //! at once, messages that may be sent only when this `Ready` *and all before it* are durable, and entries to
-//! apply. There are four pitfalls:
+//! apply. The field `raw` is its `RawNode`. There are four pitfalls:
 //!
 //! * A `Ready` that writes nothing can still contain messages that wait for an earlier one. For example, a
 //!   follower acknowledges a repeated append without entries while the entries are still being written to the
@@ -99,8 +99,9 @@ impl Raft {
     /// Stores the snapshot and the entries of `ready` in the in-memory log, and returns what must be written to disk.
     fn prepare_persist(&mut self, ready: &mut raft::Ready) -> Persist {
         let entries: Vec<Entry> = ready.take_entries().into_iter().map(Entry::from_raft).collect();
-        let last_entry = entries.last().map(|entry| entry.at);
-        let ready_number = self.outstanding.push(ready.number(), last_entry);
+        let last_position = entries.last().map(|entry| entry.at);
+        let raft_rs_number = ready.number();
+        let ready_number = self.outstanding.push(raft_rs_number, last_position);
         let snapshot = self.installing_snapshot.take();
         if let Some(snapshot) = &snapshot {
             assert_eq!(
@@ -135,7 +136,10 @@ impl Raft {
         // that it replaces.
         let persisted_before = match self.pending_snapshot_record {
             Some(pending) => pending.persisted_before,
-            None => LogIndex::new(self.raw.raft.raft_log.persisted).min(self.raw.store().start().index),
+            None => {
+                let compacted_index = self.raw.store().start().index;
+                LogIndex::new(self.raw.raft.raft_log.persisted).min(compacted_index)
+            }
         };
         self.pending_snapshot_record = Some(PendingSnapshotRecord { ready: ready_number, persisted_before });
         self.raw.mut_store().reset_to_snapshot(snapshot);
@@ -246,7 +250,7 @@ impl Raft {
         }
     }
 
-    /// Outputs messages that may be sent once the `Ready` in `awaited_ready` is durable, or at once if it is `None`.
+    /// Outputs messages that may be sent once `awaited_ready` is durable, or at once if it is `None`.
     fn output_messages(&mut self, mut messages: Vec<eraftpb::Message>, awaited_ready: Option<ReadyNumber>) {
         messages.sort_by_key(|message| message.to);
         for message in messages {

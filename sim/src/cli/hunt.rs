@@ -69,7 +69,8 @@ pub fn run(arguments: &Arguments) -> Result<Status, String> {
         None => hunt_generated_scenarios(config),
         Some(path) => {
             let planned_scenario = super::load_scenario(path)?;
-            let seeds = super::seed_range(config.from, config.seeds)?;
+            let SweepConfig { from: first_seed, seeds: seed_count, .. } = config;
+            let seeds = super::seed_range(first_seed, seed_count)?;
             let violated_rule = |seed| {
                 let report = run_scenario(&Scenario { seed, ..planned_scenario.clone() });
                 report.violation.map(|violation| violation.rule.to_string())
@@ -80,7 +81,8 @@ pub fn run(arguments: &Arguments) -> Result<Status, String> {
         }
     };
     let shrinking_started_at = Instant::now();
-    if arguments.runs > 0
+    let is_shrinking_enabled = arguments.runs > 0;
+    if is_shrinking_enabled
         && let Some(scenario) = &result.scenario
         && let Some(shrunk) = shrink(scenario, arguments.runs, &run_scenario)
     {
@@ -96,7 +98,8 @@ fn hunt_generated_scenarios(config: SweepConfig) -> HuntResult {
     let started_at = Instant::now();
     let run_count = AtomicU64::new(0);
     // Seeds that a filter skips do not count, so the sweep gets a larger range, and is stopped after enough runs.
-    let has_filter = config.only_on_disk || !config.only.is_empty();
+    let filters_by_fault_kind = !config.only.is_empty();
+    let has_filter = config.only_on_disk || filters_by_fault_kind;
     let candidate_count =
         if has_filter { config.seeds.saturating_mul(CANDIDATES_PER_SEED) } else { config.seeds };
     let candidate_config = SweepConfig { seeds: candidate_count, ..config.clone() };

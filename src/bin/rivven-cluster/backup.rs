@@ -149,8 +149,8 @@ impl Options {
             match self.back_up_through_other_members(&node_file, out_path).await {
                 Ok(report) => return Ok((Source::Cluster, report)),
                 Err(OnlineFailure::Other(failure)) => return Err(failure),
-                // An incomplete backup has no fallback on standard output, which cannot be rewound. With an operator certificate
-                // it has none either: the operator decides whether to save the stopped node.
+                // An incomplete backup does not fall back if it went to standard output, which cannot be rewound. Nor does it with
+                // an operator certificate: the operator then decides whether to save the stopped node.
                 Err(OnlineFailure::Incomplete(failure))
                     if out_path.is_none() || !self.uses_node_certificate(config_path) =>
                 {
@@ -173,6 +173,7 @@ impl Options {
     /// Returns the configuration of this host's node, if the node is stopped and the options allow a fallback to it.
     fn fallback_node(&self, config_path: &Path) -> Result<Option<NodeFile>, Failure> {
         let is_network_only = !self.addresses.is_empty() || self.operator.is_some();
+        // A client file, from `access issue`, has a certificate and addresses, but describes no node.
         if is_network_only || ClientFile::is_at(config_path) {
             return Ok(None);
         }
@@ -187,8 +188,9 @@ impl Options {
         out_path: Option<&Path>,
     ) -> Result<Report, OnlineFailure> {
         let unavailable = |reason: String| OnlineFailure::Unavailable(Failure(reason));
+        let own_address = &node_file.runnable.advertise_address;
         let mut other_addresses = node_file.addresses();
-        other_addresses.retain(|address| *address != node_file.runnable.advertise_address);
+        other_addresses.retain(|address| address != own_address);
         if other_addresses.is_empty() {
             return Err(unavailable("the node is stopped, and knows no other member".to_owned()));
         }
@@ -249,7 +251,7 @@ impl Options {
 
     /// Opens a client. It dials `addresses_override`, or the configured addresses if that is empty.
     ///
-    /// The certificate comes from the first of these that exists: a file from `access issue`, the operator's key pair, and the
+    /// The certificate comes from the first of these that exists: a client file, the operator's key pair, and the
     /// node's key pair.
     fn open_client(&self, addresses_override: &[PeerName]) -> Result<Client, Failure> {
         let config_path = self.data_dir.config_path().unwrap_or(Path::new(file::default_path()));
@@ -366,7 +368,8 @@ fn stopped_node_advice(node_file: &NodeFile) -> Result<String, Failure> {
 /// Returns whether the node has the only complete replica of some partition.
 fn has_only_complete_copy(node_file: &NodeFile, metadata: &Metadata) -> bool {
     let is_remaining_node = |_node| true;
-    metadata.partitions_lost_with(node_file.settings.node_id, is_remaining_node).next().is_some()
+    let mut lost_partitions = metadata.partitions_lost_with(node_file.settings.node_id, is_remaining_node);
+    lost_partitions.next().is_some()
 }
 
 /// Returns whether the data directory of a node exists, and no process uses it.

@@ -34,7 +34,7 @@ pub struct ThreadDisk {
     /// Whether the store has handed out a saver, which saves snapshots in the pool instead of on the storage thread.
     has_detached_saver: bool,
     completion_receiver: mpsc::UnboundedReceiver<Completion>,
-    /// Result of the check for free space that is in progress.
+    /// Receives whether the running check has found free space on a full disk.
     free_space_check: Option<oneshot::Receiver<bool>>,
 }
 
@@ -71,13 +71,13 @@ impl Shared {
         self.store_guard.perform(operation).inspect_err(|error| {
             let was_reported = self.is_failure_reported.swap(true, Ordering::Relaxed);
             if !was_reported {
-                let _ =
-                    self.completion_sender.send(Completion::Written(WriteId::default(), Err(error.clone())));
+                let placeholder_id = WriteId::default();
+                let _ = self.completion_sender.send(Completion::Written(placeholder_id, Err(error.clone())));
             }
         })
     }
 
-    /// Like `perform_non_write`, but only a panic is fatal. An error fails just this operation.
+    /// Performs an operation whose error fails only the operation itself. A panic is still fatal.
     fn perform_recoverable<T>(
         &self,
         operation: impl FnOnce() -> Result<T, StorageError>,
@@ -108,7 +108,7 @@ impl ThreadDisk {
         });
         let maintenance = {
             let shared = Arc::clone(&shared);
-            // Returns whether more work remains. After a fatal error, none does.
+            // `tidy` does a step of compaction, and returns whether more work remains. After a fatal error, none does.
             move |storage: &mut dyn Storage| shared.perform_non_write(|| storage.tidy()).unwrap_or(false)
         };
         let threads = Threads::start(storage, completion_sender, Box::new(maintenance))?;
@@ -228,11 +228,12 @@ impl Disk for ThreadDisk {
     }
 
     fn regains_room(&mut self) -> bool {
-        // This must not block, so it returns the result of the previous check, and starts the next one.
+        // Polls whether a full disk has free space again. This must not block, so it returns the result of the previous check, and
+        // starts the next one.
         let mut has_free_space = false;
         if let Some(previous_check) = &mut self.free_space_check {
             has_free_space = match previous_check.try_recv() {
-                Ok(result) => result,
+                Ok(was_space_found) => was_space_found,
                 // The check is still running.
                 Err(TryRecvError::Empty) => return false,
                 // The store has failed.

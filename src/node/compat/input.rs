@@ -1,4 +1,7 @@
 //! Decodes an [`Input`], and encodes the inputs of a driver that `Input` has no variant for.
+//!
+//! `Input` is released and cannot grow. Such an input therefore travels as a [`Tagged`] value, in an [`envelope`] that is the
+//! query of a `Request::QueryStale`.
 
 use super::envelope::{self, Tagged};
 use super::{ids, job, lineage};
@@ -55,7 +58,7 @@ fn decode_internal_request(
     request: &Request,
     this_node: NodeId,
 ) -> Option<Incoming> {
-    // `Input::sender` has the role of that sender in `from`. All other internal requests come from the node itself.
+    // In the request of `Input::sender`, `from` is the role of the announced sender. All others must come from the node itself.
     if let Some(sender) = decode_sender(job_id, request) {
         return Some(Incoming::Local(LocalInput::Sender(sender.into())));
     }
@@ -65,12 +68,13 @@ fn decode_internal_request(
     if let Some(result) = job::decode(job_id, request) {
         return Some(Incoming::JobDone(result));
     }
-    Some(Incoming::Local(match decode_tagged(request)? {
+    let local_input = match decode_tagged(request)? {
         Tagged::SpaceFreed => LocalInput::Store(StoreResult::SpaceFreed),
         Tagged::Upkeep(result) => LocalInput::Store(StoreResult::Upkeep(result)),
         Tagged::PeerLineage(lineage) => LocalInput::PeerLineage(lineage),
         _ => return None,
-    }))
+    };
+    Some(Incoming::Local(local_input))
 }
 
 fn decode_tagged(request: &Request) -> Option<Tagged> {

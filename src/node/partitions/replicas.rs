@@ -6,6 +6,8 @@
 //!   requests ────────────┘              ├─ Propose ► controller, here or at the leader
 //!                                       └─ Read, Reply ─► driver
 //! ```
+//!
+//! The *gate* holds back outgoing messages until the writes that they depend on are durable.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -52,13 +54,13 @@ const REPLICAS_PER_TURN: usize = 2000;
 pub(in crate::node) struct ReplicaHost {
     /// Replicas; `None` if the node does not take part in partitioning.
     pub(in crate::node) replicas: Option<LibraryBox<Replicas>>,
-    /// Partitions whose record, or the record of a node that holds them, has changed.
+    /// Partitions whose metadata, or the registration of a node that holds them, has changed.
     changed_partitions: BTreeSet<PartitionId>,
     /// Number of changed partitions that were passed on in this turn.
     changes_in_turn: usize,
     /// Number of replicas that were processed in this turn.
     replicas_in_turn: usize,
-    /// Whether all partitions must be passed on, because the metadata or the record of this node was replaced.
+    /// Whether all partitions must be passed on, because the metadata or the registration of this node was replaced.
     is_metadata_replaced: bool,
     /// Bytes to delete before the disk has space for records. `None` if the disk is not full, and `Some(0)` if enough was
     /// deleted but no snapshot has freed the space yet.
@@ -132,7 +134,7 @@ impl ReplicaHost {
         taken_partitions
     }
 
-    /// Records the wall clock, from which the replicas know the age of records.
+    /// Passes on the wall clock, from which the replicas know the age of records.
     pub(in crate::node) fn on_wall_clock(&mut self, now: Instant, wall_clock: WallSeconds) {
         if let Some(replicas) = &mut self.replicas {
             replicas.note_wall_clock(now, wall_clock);
@@ -162,6 +164,7 @@ impl ReplicaHost {
                 if let Some(replicas) = &self.replicas {
                     changed_partitions.extend(replicas.partitions_of_topic(*topic));
                 }
+                // A deleted topic has no partitions.
                 let partition_count =
                     metadata.topic(*topic).map_or(0, |topic_metadata| topic_metadata.partitions.len());
                 let topic_partitions =
@@ -236,7 +239,7 @@ impl ReplicaHost {
             let snapshot_index_min = *freeing_index.get_or_insert(cx.applied);
             let is_snapshot_recent_enough =
                 cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at.index >= snapshot_index_min);
-            // `Recording` lasts until the record that names the latest snapshot is durable.
+            // `Recording` lasts until the write that names the latest snapshot is durable.
             let is_snapshot_durable = !matches!(snapshots.task, Some(SnapshotTask::Recording));
             if is_snapshot_recent_enough && is_snapshot_durable {
                 *bytes_to_delete = None;
@@ -299,12 +302,13 @@ impl ReplicaHost {
         let Some(replicas) = &mut self.replicas else {
             return cx.reject_request(request_id, Rejection::NoPartitions);
         };
+        let is_cluster_member = cx.raft.is_some();
         if replicas.replica(partition).is_some() {
             if access == TopicAccess::Read {
                 self.readers.single_requests.insert(request_id, (sender, partition));
             }
             replicas.handle_ask(cx.now, request_id, (partition, leader_epoch), request);
-        } else if cx.raft.is_some() {
+        } else if is_cluster_member {
             let answer = Err(no_local_replica_error(cx, partition));
             reply_to_partition_request(cx, request_id, answer);
         } else {
@@ -323,7 +327,8 @@ impl ReplicaHost {
         let Some(replicas) = &mut self.replicas else {
             return cx.reject_request(request_id, Rejection::NoPartitions);
         };
-        if cx.raft.is_none() {
+        let is_cluster_member = cx.raft.is_some();
+        if !is_cluster_member {
             return cx.reject_request(request_id, Rejection::NotFormed);
         }
         exchange.session = internal_exchange_session(cx, &sender, exchange.session);
@@ -379,7 +384,8 @@ impl Part for ReplicaHost {
         self.is_metadata_replaced = true;
     }
 
-    /// Marks the partitions that a metadata command has changed, and tells the replicas which of their ISR changes it has refused.
+    /// Marks the partitions that a metadata command has changed, and tells the replicas which of their *alterations* (ISR changes)
+    /// it has refused.
     fn handle_metadata_applied(&mut self, cx: &mut Context, applied_command: &Ordered) {
         if self.replicas.is_none() {
             return;
@@ -401,7 +407,7 @@ impl Part for ReplicaHost {
         }
     }
 
-    /// Records that the whole metadata was replaced.
+    /// Notes that the whole metadata was replaced.
     fn handle_snapshot_restored(&mut self, _: &mut Context) {
         self.is_metadata_replaced = true;
     }
@@ -439,6 +445,7 @@ fn must_propose_cluster_id(cx: &Context) -> bool {
 /// Returns the epoch under which this process is registered in the metadata, if it is.
 pub(super) fn own_node_epoch(cx: &Context) -> Option<NodeEpoch> {
     let registration = cx.metadata().node(cx.config.id)?;
+    // The token identifies the disk, and the boot ID one start of the node.
     let is_this_process = registration.token == cx.own_listing().token && registration.boot == cx.boot;
     is_this_process.then_some(registration.epoch)
 }
@@ -480,6 +487,7 @@ fn reply_to_partition_request(
         let registered_address = cx.metadata().node(*leader).map(|registration| registration.address.clone());
         *address = registered_address.or_else(|| cx.address_of(*leader));
     }
+    // `Told` is the reply to a partition request.
     let reply = Reply::Told(answer);
     let record_bytes = reply.bulk();
     if record_bytes > 0 {

@@ -138,7 +138,7 @@ pub(super) fn for_leaderships(table: &PlacementTable<'_>, leadership_counts: &[u
     leadership_quotas(leadership_counts, &leadership_recipients(table, leadership_counts))
 }
 
-/// Computes the quotas of leaderships for new partitions, whose order costs nothing to change.
+/// Computes the quotas of leaderships for new partitions, whose preferred leaders cost nothing to change.
 ///
 /// `existing_leaderships` counts the existing partitions that each node leads. The shares of the nodes that lead the
 /// fewest are rounded up.
@@ -151,7 +151,7 @@ pub(super) fn for_new_leaderships(
     for recipient in &mut recipients {
         let existing_count = existing_leaderships.get(&table.node(recipient.node).id).copied().unwrap_or(0);
         recipient.external_load_per_weight = fixed_point_ratio(existing_count, recipient.weight);
-        // No node is preferred for the new partitions that it leads so far.
+        // A node's current load does not affect the rounding, because moving a new leadership is free.
         recipient.load = 0;
     }
     leadership_quotas(leadership_counts, &recipients)
@@ -175,9 +175,10 @@ fn leadership_quotas(leadership_counts: &[u64], recipients: &[Recipient]) -> Quo
 
 /// The number of replicas to distribute, and the limits of racks and nodes.
 struct ReplicaLimits {
-    /// Number of replicas to distribute: the slots that are not on unavailable nodes, as far as the racks have room.
+    /// Number of *movable* replicas, as far as the racks can take them. A replica is movable unless its node is unavailable, which
+    /// means that the node keeps its replicas but takes no new ones.
     total: u64,
-    /// Maximum number of these replicas on one node: one for each row that has any.
+    /// Maximum number of these replicas on one node: one for each row that has a movable replica.
     per_node: u64,
     /// Maximum number of these replicas in each rack.
     by_rack: Vec<u64>,
@@ -189,7 +190,7 @@ impl ReplicaLimits {
         let mut node_limit = 0;
         // Each rack can take equally many replicas of all rows of one shape, so those rows are processed together.
         let mut row_count_by_shape = SortedMap::new();
-        // The room in each rack that replicas on unavailable nodes use up.
+        // The *room* of a rack is the number of movable replicas that it can take. Replicas on unavailable nodes use some of it up.
         let mut lost_room_by_rack = vec![0; table.racks.len()];
         for row in &table.rows {
             let shape = RowShape::of(table, row);
@@ -227,7 +228,7 @@ impl ReplicaLimits {
 /// The properties of a row that determine how many of its replicas a rack can take.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 struct RowShape {
-    /// Number of its slots that are not on unavailable nodes.
+    /// Number of its movable replicas.
     movable_count: u32,
     /// Maximum number of its replicas in one rack.
     rack_cap: u32,
@@ -242,6 +243,7 @@ impl RowShape {
 
     /// Returns how many movable replicas of such a row a rack can take, if no other replica of the row is in it.
     fn room_in(self, table: &PlacementTable<'_>, rack: usize) -> u32 {
+        // The pseudo-rack contains the nodes without a rack.
         let rack_cap = if table.is_pseudo_rack(rack) { NO_RACK_CAP } else { self.rack_cap };
         let recipient_count = saturating_u32(table.racks[rack].recipients.len());
         self.movable_count.min(rack_cap).min(recipient_count)

@@ -34,6 +34,8 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const DATAGRAM_MAX: usize = 1100;
 /// The value of [`SwimConfig::suspect_timeout_ms`] that overrides nothing.
 const SUSPECT_TIMEOUT_UNSET: u64 = 0;
+/// The value of [`SwimConfig::node_id`] that configures no ID.
+const NODE_ID_UNSET: u64 = 0;
 
 /// The configuration of a [`SwimNode`].
 ///
@@ -86,7 +88,7 @@ pub struct SwimConfig {
 impl Default for SwimConfig {
     fn default() -> SwimConfig {
         SwimConfig {
-            node_id: 0,
+            node_id: NODE_ID_UNSET,
             bind_addr: SocketAddr::from(([127, 0, 0, 1], 0)),
             advertise_addr: None,
             known_peers: Vec::new(),
@@ -464,7 +466,7 @@ struct MemberIdentity {
 /// Checks the configured credentials against the ID and the cluster name. If there are none, the development CA issues them.
 fn member_identity(config: &SwimConfig, environment: &Environment) -> Result<MemberIdentity, SwimNodeError> {
     let cluster: ClusterName = config.cluster.parse()?;
-    // A `node_id` of 0 means that no ID is configured, and becomes `None`.
+    // `NODE_ID_UNSET` becomes `None`.
     let configured_id = NodeId::new(config.node_id);
     if let Some(credentials) = &config.credentials {
         let identity = credentials.identity();
@@ -513,7 +515,7 @@ fn effective_timing(config: &SwimConfig) -> Timing {
 
 /// Replaces the period of `timing` with `protocol_period`.
 ///
-/// The default `protocol_period` is only a fallback, for a `timing` that even a shorter probe timeout does not make valid.
+/// If `protocol_period` has its default, `timing` keeps its own period, unless it is invalid even with a capped probe timeout.
 fn apply_protocol_period(timing: Timing, protocol_period: Duration) -> Timing {
     let is_default = protocol_period == Timing::LAN.period;
     if is_default {

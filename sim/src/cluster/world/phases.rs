@@ -86,6 +86,7 @@ impl Phases {
         // The state crosses the link up to three times: until the node refuses it for lack of space, for the node's estimate
         // of the space, and into the database.
         let transfer_count_max = 3;
+        // A state is at most as large as its disk. Only a state on disk is fetched.
         let state_bytes_max = planned_shape.on_disk.map_or(0, |disk_settings| disk_settings.capacity);
         let bits_max = transfer_count_max * state_bytes_max * u64::from(u8::BITS);
         // One kbit/s is one bit per millisecond.
@@ -93,7 +94,7 @@ impl Phases {
         let recovery_millis_max = planned_shape.recovery_bound_ms();
         let transfer_deadline = planned_shape.faults_until + recovery_millis_max + transfer_millis_max;
         let has_progressed = fetched_bytes > self.fetched_state_bytes;
-        if has_progressed && now < checkers.recovery_period.deadline().min(transfer_deadline) {
+        if has_progressed && now < checkers.recovery_period.deadline() && now < transfer_deadline {
             checkers.extend_recovery(Exemption::QuorumFetches, now);
         }
         self.fetched_state_bytes = fetched_bytes;
@@ -147,46 +148,49 @@ impl Phases {
         }
     }
 
-    /// Marks the cluster as drained and as settled once it is. Returns what still keeps it from being settled.
+    /// Marks the cluster as drained and as settled once it is. Fails with what still keeps it from being settled.
     fn try_settle(
         &mut self,
         shape: &Shape,
         remaining_nodes: &BTreeSet<u64>,
         checkers: &mut Checkers,
-    ) -> Option<Obstacle> {
+    ) -> Result<(), Obstacle> {
         let must_drain = !self.is_drained && shape.group_members > 0;
         let backlog = checkers.group_backlog(remaining_nodes);
-        self.is_drained = !must_drain || backlog.is_none();
+        let is_draining = must_drain && backlog.is_some();
+        self.is_drained = !is_draining;
         let convergence = checkers.check_convergence(shape, remaining_nodes);
         if must_drain && let Some(description) = backlog {
-            return Some(Obstacle { rule: Rule::Groups, description });
+            return Err(Obstacle { rule: Rule::Groups, description });
         }
         if let Err(description) = convergence {
-            return Some(Obstacle { rule: Rule::Liveness, description });
+            return Err(Obstacle { rule: Rule::Liveness, description });
         }
         if let Some(description) = checkers.unrepaired_damage() {
-            return Some(Obstacle { rule: Rule::Repair, description });
+            return Err(Obstacle { rule: Rule::Repair, description });
         }
         // Health and leadership have to be reached only once.
         if self.is_settled {
-            return None;
+            return Ok(());
         }
         let health_problem =
             checkers.describe_health_problem(Duration::from_millis(shape.work_until), remaining_nodes);
         if shape.is_monitored
             && let Some(description) = health_problem
         {
-            return Some(Obstacle { rule: Rule::Health, description });
+            return Err(Obstacle { rule: Rule::Health, description });
         }
         if let Some(description) = checkers.overlooked_preferred_voter(shape) {
-            return Some(Obstacle { rule: Rule::Leadership, description });
+            return Err(Obstacle { rule: Rule::Leadership, description });
         }
         self.is_settled = true;
-        None
+        Ok(())
     }
 
     /// Returns whether a run whose clients start no more calls ends now: because nothing is left to wait for, or because it
-    /// is overdue, which is a violation. `are_clients_idle` means that all clients have their answers.
+    /// is overdue, which is a violation.
+    ///
+    /// `remaining_nodes` are those that the run has not lost for good. `are_clients_idle` means that all clients have their answers.
     pub(super) fn try_end(
         &mut self,
         shape: &Shape,
@@ -199,11 +203,11 @@ impl Phases {
             0 => String::new(),
             bytes => format!("; the latest backup has {bytes} bytes"),
         };
-        let settling_obstacle = self.try_settle(shape, remaining_nodes, checkers);
+        let settle_result = self.try_settle(shape, remaining_nodes, checkers);
         // Only nodes with partitions send heartbeats.
         let has_partitions = shape.beat_interval > 0;
-        let may_await_producer = settling_obstacle.is_none() && !are_clients_idle && has_partitions;
-        let Obstacle { rule, description } = if let Some(obstacle) = settling_obstacle {
+        let may_await_producer = settle_result.is_ok() && !are_clients_idle && has_partitions;
+        let Obstacle { rule, description } = if let Err(obstacle) = settle_result {
             obstacle
         } else if !are_clients_idle {
             Obstacle {
@@ -233,14 +237,14 @@ impl Phases {
                 checkers.extend_recovery(Exemption::DefaultTimeouts, now.min(timeout_expires_at));
             }
         }
-        let is_overdue = now >= shape.ends.max(checkers.recovery_period.deadline());
+        let is_overdue = now >= shape.ends && now >= checkers.recovery_period.deadline();
         if is_overdue {
             checkers.record_violation(rule, format!("not caught up in the end: {description}"));
         }
         is_overdue
     }
 
-    /// Lets the time allowed for recovery begin at the last progress, for a run of up to 1.5 times its planned duration.
+    /// Restarts the time allowed for recovery at the last progress, as long as the run takes at most 1.5 times as long as planned.
     ///
     /// With tiny limits, a reassignment, a backlog, a fetch or a backup may need longer than planned.
     fn extend_for_slow_progress(&self, shape: &Shape, obstacle_rule: Rule, checkers: &mut Checkers) {

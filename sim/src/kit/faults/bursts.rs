@@ -1,5 +1,7 @@
 //! Generates the fault plan of a seed: bursts of faults with pauses between them.
 //!
+//! A plan is a list of [`Window`]s, each a fault with the interval in which it is active. Nodes are numbered from 1.
+//!
 //! Each seed uses a random subset of the kinds of faults (swarm testing). Some runs therefore see one kind many times,
 //! and rare combinations occur without interference from the other kinds.
 //!
@@ -41,6 +43,8 @@ const PROTOCOL_GAP_MAX_MS: u64 = 900;
 const CLUSTER_GAP_MAX_MS: u64 = 780;
 /// Longest sync of the learner that is slow during a removal, in milliseconds.
 const SLOW_LEARNER_SYNC_MAX_MS: u64 = 5000;
+/// Number of initial voters that removals and demotions must leave.
+const REMAINING_VOTERS_MIN: usize = 2;
 
 /// Draws the fault plan for a user's protocol, from a random subset of `kinds`. All faults end before `until_ms`.
 pub fn bursts(mut rng: Stream, kinds: &[FaultKind], node_count: u64, until_ms: u64) -> Vec<Window> {
@@ -50,6 +54,7 @@ pub fn bursts(mut rng: Stream, kinds: &[FaultKind], node_count: u64, until_ms: u
         return Vec::new();
     }
     let enabled_kinds = draw_enabled_kinds(&mut rng, &possible_kinds);
+    // A user's protocol has no learners, and exchanges whole messages like the pure world.
     let initial_voter_count = node_count;
     let mut plan = Plan::new(WorldKind::Pure, node_count, initial_voter_count, until_ms);
     plan.add_bursts(&mut rng, &enabled_kinds, PROTOCOL_GAP_MAX_MS);
@@ -108,6 +113,7 @@ impl Plan {
     #[cfg(feature = "quic")]
     pub(crate) fn burst_kinds(&self, is_allowed: impl Fn(FaultKind) -> bool) -> Vec<FaultKind> {
         let all_kinds = FaultKind::ALL.iter().copied();
+        // An operation is an incident or a procedure that has a plan of its own.
         all_kinds
             .filter(|kind| {
                 !kind.is_operation() && is_allowed(*kind) && self.node_count >= kind.node_count_min()
@@ -192,18 +198,19 @@ impl Plan {
         let extended_windows = self.windows.iter().chain([&window]);
         let removed_voter_count = lost_voter_count_max(extended_windows.clone());
         let remaining_voter_count = to_usize(self.initial_voter_count).saturating_sub(removed_voter_count);
-        if window.fault.kind().reduces_voter_count() && remaining_voter_count < 2 {
+        if window.fault.kind().reduces_voter_count() && remaining_voter_count < REMAINING_VOTERS_MIN {
             return;
         }
-        if damaged_nodes(extended_windows).len()
-            > minority_size(self.initial_voter_count, removed_voter_count)
-        {
+        let fault_budget = minority_size(self.initial_voter_count, removed_voter_count);
+        if damaged_nodes(extended_windows).len() > fault_budget {
             return;
         }
         self.windows.push(window);
     }
 
-    /// Draws the parameters of a fault of this kind that hits `node`. See [`Fault`] for their units.
+    /// Draws the parameters of a fault of this kind that hits `node`.
+    ///
+    /// Times are in milliseconds, and `most` is the longest delay. See [`Fault`] for the other fields.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other kinds are operations, which no burst has")]
     pub(crate) fn draw_fault(&self, rng: &mut Stream, kind: FaultKind, node: u64) -> Fault {
         let node_count = self.node_count;
@@ -288,7 +295,7 @@ fn draw_duration_ms(rng: &mut Stream, kind: FaultKind) -> u64 {
     rng.between(DURATION_MIN_MS, duration_max_ms)
 }
 
-/// Returns the size of the largest minority of the initial voters that remain when `removed_voter_count` of them are removed or demoted.
+/// Returns the size of the largest minority of the voters, after `removed_voter_count` of them are removed or demoted.
 pub(crate) fn minority_size(initial_voter_count: u64, removed_voter_count: usize) -> usize {
     let remaining_voter_count = to_usize(initial_voter_count).saturating_sub(removed_voter_count);
     remaining_voter_count.saturating_sub(1) / 2

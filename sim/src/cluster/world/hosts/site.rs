@@ -28,6 +28,8 @@ use crate::reachable;
 
 /// Port on which nodes listen.
 pub(crate) const PORT: u16 = 9093;
+/// Name of the child seed for the faults of the network. Every run depends on it, so it never changes.
+const NETWORK_SEED_NAME: &str = "weather";
 
 /// The network, the faults, the checkers and the trace of a run.
 #[derive(Clone)]
@@ -62,7 +64,7 @@ impl Site {
         trace: Arc<Mutex<Trace>>,
         ip_of_host: fn(u64) -> IpAddr,
     ) -> Site {
-        let network_faults = shape.network(seed.child("weather", 0));
+        let network_faults = shape.network(seed.child(NETWORK_SEED_NAME, 0));
         let network_faults = Arc::new(Mutex::new(network_faults));
         let node_faults = Arc::default();
         let network = NetworkState::new(
@@ -71,6 +73,7 @@ impl Site {
             Arc::clone(&trace),
             ip_of_host,
         );
+        // `names` is the simulated DNS.
         lock(&network.names).are_slow = shape.slow_names;
         lock(&network.names).are_stale = shape.stale_names;
         let checkers = Arc::new(Mutex::new(checkers));
@@ -79,7 +82,8 @@ impl Site {
         Site { seed, shape, network, network_faults, node_faults, checkers, coverage, trace, counts }
     }
 
-    /// Begins or ends a fault. That suffices for network faults and slow syncs. The caller has to apply all others.
+    /// Marks the fault of `window` as active or as over. Network faults and slow syncs take effect through this mark alone. The
+    /// caller has to apply all other faults.
     pub(crate) fn toggle_fault(&self, now_millis: u64, window: &Window, is_start: bool) {
         let record = Record::Fault { id: window.id, fault: &window.fault, begins: is_start };
         lock(&self.trace).record(now_millis * MILLISECOND, &record);
@@ -87,7 +91,7 @@ impl Site {
         lock(&self.node_faults).set_active(window, is_start);
     }
 
-    /// Opens the disk of the node with the ID `node_id` on `host`, and passes the durable state to the checkers.
+    /// Opens the disk of a node, and passes the durable state to the checkers.
     pub(crate) fn open_disk(
         &self,
         host: u64,
@@ -103,6 +107,7 @@ impl Site {
             lock(&self.checkers).mark_damaged(node_id);
         }
         let durable = opened?;
+        // A quarantine sets a damaged store aside.
         if starts_after_quarantine(&durable) {
             lock(&self.checkers).on_start_after_quarantine(node_id);
             reachable!(lock(&self.coverage), StoreSetAside);

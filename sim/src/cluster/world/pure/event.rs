@@ -18,6 +18,9 @@ pub(super) const FIRST_PROGRAM_CLIENT: u64 = 2000;
 /// Host number that stands for all clients in a [`Path`]. The hosts of nodes are numbered from 1.
 pub(super) const CLIENT_HOST: u64 = 0;
 
+/// Number of low bits of a [timeline ID](Attempt::timeline_id) that hold the number of the attempt.
+const ATTEMPT_NUMBER_BITS: u32 = 16;
+
 /// An event in the queue.
 ///
 /// `node`, `from` and `to` are host numbers, `process_number` identifies one of the successive processes of a host, and
@@ -36,9 +39,9 @@ pub(super) enum Event {
     WriteDone { node: u64, process_number: u64, id: WriteId },
     /// A process receives an input, such as the result of a read, a background job or a gossip request.
     Input { node: u64, process_number: u64, input: DriverInput },
-    /// A read that later tasks may have overtaken reaches the store.
+    /// A delayed read reaches the store. Later tasks may have overtaken it.
     DelayedRead { node: u64, process_number: u64, task: StoreTask },
-    /// The store of a node has completed a task of the scrub or the repair.
+    /// The store of a node has completed an *upkeep* task, which scrubs or repairs its data.
     UpkeepDone { node: u64, process_number: u64, completed: Box<CompletedUpkeep> },
     /// A gossip datagram arrives.
     Datagram { from: u64, to: u64, bytes: Vec<u8> },
@@ -60,13 +63,13 @@ pub(super) enum Event {
     ToggleFault { fault_index: usize, is_start: bool },
     /// The disk of a node is copied. A fault puts the copy back later.
     CopyDisk { fault_index: usize },
-    /// A power loss or a restart that has waited for a write ends the process, unless it has done so already.
+    /// A power loss or a restart has waited too long for a write to interrupt. It ends the process now, unless it has already.
     Crash { fault_index: usize },
     /// A node loses power and restarts shortly afterwards.
     BriefPowerLoss { node: u64, process_number: u64 },
     /// A faulty member sends a forged message.
     Forge { fault_index: usize },
-    /// A fault with several steps takes the next one: an operation on the whole cluster, or the decay of records.
+    /// A fault with several steps takes its next step. It is a procedure on the whole cluster, or the gradual corruption of records.
     FaultStep { fault_index: usize },
     /// The async runtime polls the programs.
     RunPrograms,
@@ -125,7 +128,7 @@ pub(super) struct Path {
     pub(super) to: u64,
 }
 
-/// A task of the scrub or the repair that the store has run.
+/// An upkeep task that the store has run.
 #[derive(Debug)]
 pub(super) struct CompletedUpkeep {
     pub(super) task: Upkeep,
@@ -188,9 +191,8 @@ impl Attempt {
         if is_program { FIRST_PROGRAM_CLIENT } else { self.client }
     }
 
-    /// Returns the ID of the attempt in the timeline: the number of the request, with that of the attempt in the low 16
-    /// bits.
+    /// Returns the ID of the attempt in the timeline: the number of the request, followed by the number of the attempt.
     pub(super) fn timeline_id(self) -> u64 {
-        (self.request_number << 16) | self.attempt_number
+        (self.request_number << ATTEMPT_NUMBER_BITS) | self.attempt_number
     }
 }

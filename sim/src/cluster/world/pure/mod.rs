@@ -183,7 +183,7 @@ pub struct World<A: Application> {
     programs: Option<program_runtime::RunningPrograms>,
     /// The state that the world shares with the programs.
     workload: WorldHandle,
-    /// The open connections, each as the numbers of a client and of a host.
+    /// The open connections of clients, as `(client, host)`.
     client_connections: BTreeSet<(u64, u64)>,
     /// The link from each host to each other one, if bandwidth is limited.
     links: SortedMap<Path, Link>,
@@ -191,9 +191,9 @@ pub struct World<A: Application> {
     gray_failure_index: Option<usize>,
     /// The targeted faults that have begun, and wait for a certain step of the nodes.
     armed_faults: Vec<ArmedFault>,
-    /// Time of the last election.
+    /// Time of the last election, or 0 before the first.
     last_election_at: u64,
-    /// Time at which an operator last requested a leadership transfer.
+    /// Time at which an operator last requested a leadership transfer, or 0 before the first request.
     last_transfer_request_at: u64,
     /// Keeps the messages on each path in order, unless a fault lets one overtake.
     arrivals: Arrivals,
@@ -208,9 +208,9 @@ pub struct World<A: Application> {
     forced_recoveries: BTreeSet<usize>,
     /// The simulated DNS.
     names: Names,
-    /// The host of which the spare one is a clone.
+    /// The host of which the spare host is a clone.
     cloned_host: Option<u64>,
-    /// Backups, by the index of the restore in the plan of faults.
+    /// Backups, by the index in the plan of the fault that restores them.
     backups: SortedMap<usize, OfflineBackup>,
     event_count: u64,
     election_count: u64,
@@ -233,6 +233,7 @@ impl<A: Application> World<A> {
             scenario.shape.offloads = true;
         }
         let seed = scenario.root();
+        // The shape is the size, timing and load of the cluster.
         let shape = &scenario.shape;
         let network_faults = shape.network(seed.child(NETWORK_SEED_NAME, 0)).without_duplicates_for_clients();
         let gossip_faults = shape.network(seed.child(GOSSIP_SEED_NAME, 0));
@@ -395,11 +396,13 @@ impl<A: Application> World<A> {
             self.add_client(client);
         }
         self.start_programs();
-        if self.scenario.shape.backlog > 0 {
+        let filler_command_count = self.scenario.shape.backlog;
+        if filler_command_count > 0 {
             self.queue.push(BACKLOG_START, Event::ProposeBacklog);
         }
         if self.scenario.shape.records_flights && self.old_release.is_none() {
-            self.queue.push(0, Event::ReplayFlights);
+            let start_of_run = 0;
+            self.queue.push(start_of_run, Event::ReplayFlights);
         }
         for VersionChange { at_millis, host } in self.roster.version_changes() {
             self.queue.push(at_millis * MILLISECOND, Event::ChangeVersion { node: host });

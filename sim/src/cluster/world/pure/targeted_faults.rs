@@ -16,8 +16,8 @@ use crate::cluster::app::Application;
 use crate::cluster::world::names::Address;
 use crate::kit::faults::{Fault, FaultKind, Transition, Victim};
 
-/// Snapshot index that marks a [`SnapshotMessage::Part`] as a message about a state on disk. The field `length` of such a
-/// part holds the kind of the message.
+/// The messages that transfer an on-disk state travel as a [`SnapshotMessage::Part`] with this snapshot index. The field
+/// `length` of such a part holds the kind of the message.
 const STATE_MESSAGE_INDEX: u64 = 0;
 /// The kind of the message that fetches a state on disk.
 const FETCH_KIND: u64 = 1;
@@ -32,12 +32,14 @@ fn transition_of(output: &Output) -> Option<Transition> {
         Output::Write(batch) if batch.compact.is_some() => Some(Transition::Snapshot),
         Output::Write(batch) if batch.snapshot.is_some() => Some(Transition::Transfer),
         Output::Send { message, .. } => match message {
+            // A join request and its response.
             Message::Announce { .. } | Message::Notice { .. } => Some(Transition::Join),
             Message::Raft(message) if message.body == Body::TimeoutNow => Some(Transition::HandOver),
             Message::Transfer(SnapshotMessage::Part { parcel, .. })
                 if parcel.at.index.value() == STATE_MESSAGE_INDEX =>
             {
-                (parcel.length == FETCH_KIND).then_some(Transition::Fetch)
+                let message_kind = parcel.length;
+                (message_kind == FETCH_KIND).then_some(Transition::Fetch)
             }
             Message::Transfer(_) => Some(Transition::Transfer),
             _ => None,
@@ -71,6 +73,7 @@ impl<A: Application> World<A> {
             Peer::Node(id) => self.roster.hosts().find(|candidate| self.roster.id(*candidate) == id.value()),
             Peer::Address(name) => {
                 let named_host = Address::of(name).node;
+                // The spare host has the highest number.
                 let exists = named_host <= self.roster.spare_host();
                 exists.then_some(named_host)
             }

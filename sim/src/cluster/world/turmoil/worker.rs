@@ -53,16 +53,18 @@ impl Worker {
         let session_lifetime = self.actor.shape().session_lifetime();
         while !self.actor.is_work_over() {
             let are_faults_over = self.actor.phase() > Phase::Faults;
-            if are_faults_over != were_faults_over {
+            let switches_client = are_faults_over != were_faults_over;
+            if switches_client {
                 were_faults_over = are_faults_over;
-                // The session belongs to the client that was used so far.
+                // The session belongs to the previous client.
                 session = None;
             }
             let client = if are_faults_over { &self.long_timeout_client } else { &self.short_timeout_client };
             ticket.operation += 1;
             let call = self.app.call(&mut app_memory, ticket, &mut rng);
             lock(&self.history).call(ticket, call.clone(), sim_nanos());
-            let timeout_millis = if self.actor.injects_fault_one_in(CANCEL_ONE_IN) {
+            let is_cancelled_if_slow = self.actor.injects_fault_one_in(CANCEL_ONE_IN);
+            let timeout_millis = if is_cancelled_if_slow {
                 rng.between(CANCEL_AFTER_MILLIS.start, CANCEL_AFTER_MILLIS.end)
             } else {
                 UNREACHED_TIMEOUT_MILLIS
@@ -73,7 +75,7 @@ impl Worker {
                 Err(_elapsed) => outcome_of_cancelled(&call),
             };
             if let Outcome::Done { answer, .. } = &outcome {
-                // The application may base its next calls on the answer.
+                // `told` passes the answer to the application, which may base its next calls on it.
                 self.app.told(&mut app_memory, &call, answer);
             }
             self.record_outcome(ticket, outcome);
@@ -85,9 +87,9 @@ impl Worker {
 
     /// Draws the pause before the next call.
     fn draw_think_time(&self, rng: &mut Stream) -> Duration {
-        let (start_millis, end_millis) = self.actor.shape().think;
+        let (think_millis_min, think_millis_end) = self.actor.shape().think;
         let slowdown_factor = self.actor.shape().pause_factor_at(self.actor.now_ms());
-        Duration::from_millis(slowdown_factor * rng.between(start_millis, end_millis))
+        Duration::from_millis(slowdown_factor * rng.between(think_millis_min, think_millis_end))
     }
 
     /// Adds the outcome of a call to the trace and the history, and reports the completed call to the checkers.
@@ -129,7 +131,8 @@ async fn execute_call(
         // The ticket becomes a prefix, by which the checkers find the command in the log.
         Call::Command(command) => ticket.wrap(command),
     };
-    let proposal_result = if ticket.client.is_multiple_of(2) {
+    let uses_session = ticket.client.is_multiple_of(2);
+    let proposal_result = if uses_session {
         propose_in_session(client, command, session, session_lifetime).await
     } else {
         client.propose(command).await

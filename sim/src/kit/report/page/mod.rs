@@ -1,8 +1,8 @@
-//! Writes a picture as one HTML file without external resources.
+//! Writes a [`Picture`], the timeline of a run, as one HTML file without external resources.
 //!
 //! The data are in the page as JSON columns, because a hundred thousand separate objects would take ten times as long
-//! to read. A picture keeps only its latest events, and the page indexes them from 0. Arrows from dropped events are left
-//! out. Each distinct text is written only once.
+//! to read. A picture *numbers* all events of the run, but keeps only the latest ones, which the page *indexes* from 0. Arrows
+//! from dropped events are left out. Each distinct text is written only once.
 
 use rivven_cluster::sorted_map::SortedMap;
 use serde::Serialize;
@@ -146,6 +146,8 @@ struct FaultData<'a> {
 }
 
 /// The states of one node: a row for each [`NodeView`](super::NodeView), with the time at which it began.
+///
+/// A number is -1 if it does not apply.
 #[derive(Default, Serialize)]
 struct StateColumns {
     at: Vec<u64>,
@@ -154,6 +156,7 @@ struct StateColumns {
     leader: Vec<i64>,
     commit: Vec<i64>,
     applied: Vec<i64>,
+    /// Leader epoch of the node's first partition.
     epoch: Vec<i64>,
     high_watermark: Vec<i64>,
     /// Index in [`Data::strings`].
@@ -229,7 +232,7 @@ fn page_data<'a>(picture: &'a Picture, caption: &'a Caption) -> Data<'a> {
     }
 }
 
-/// Returns the lanes from top to bottom: nodes, then applications and clients, then faults.
+/// Returns the lanes from top to bottom: nodes, then applications and clients, then the world, which shows the faults.
 fn lanes_of(picture: &Picture) -> Vec<Lane> {
     let mut lanes: Vec<Lane> = picture.events.iter().map(|event| event.lane).collect();
     lanes.extend(picture.node_views.keys());
