@@ -54,6 +54,7 @@ pub fn create(options: &Options) -> Result<(), Failure> {
     issue_files(&authority, options, Caller::Client, "client")?;
     issue_files(&authority, options, Caller::Operator, "operator")
 }
+
 /// Reads the CA in `directory`. Fails if it belongs to another cluster.
 fn reuse_authority(directory: &Path, cluster: &ClusterName) -> Result<Authority, Failure> {
     let authority = Authority::read(directory)?;
