@@ -99,8 +99,8 @@ impl Raft {
     }
 
     /// Ends the transfer of a snapshot to `to`. raft-rs then continues with entries, or tries again.
-    pub(super) fn handle_snapshot_sent(&mut self, to: NodeId, arrived: bool) {
-        let status = if arrived { raft::SnapshotStatus::Finish } else { raft::SnapshotStatus::Failure };
+    pub(super) fn handle_snapshot_sent(&mut self, to: NodeId, has_arrived: bool) {
+        let status = if has_arrived { raft::SnapshotStatus::Finish } else { raft::SnapshotStatus::Failure };
         self.raw.report_snapshot(to.value(), status);
     }
 
@@ -114,8 +114,8 @@ impl Raft {
         retained_count: u64,
     ) {
         self.raw.mut_store().record_snapshot(position, membership);
-        let applied = self.raw.raft.raft_log.applied;
-        let last_removable_index = position.index.value().min(applied);
+        let applied_index = self.raw.raft.raft_log.applied;
+        let last_removable_index = position.index.value().min(applied_index);
         let last_removed_index = last_removable_index.saturating_sub(retained_count);
         self.raw.mut_store().compact(LogIndex::new(last_removed_index));
     }

@@ -283,10 +283,10 @@ impl Connections {
     /// Closes the sockets and listeners of a host whose process has ended.
     ///
     /// If only the process ends ([`CrashMode::Killed`]), this closes them in the order of their creation, because tokio drops tasks in
-    /// an order that no seed controls. Every other `cut` is a power loss, after which they vanish without sending anything.
-    pub(super) fn end_process(&self, host: u64, cut: CrashMode) {
+    /// an order that no seed controls. Every other `crash_mode` is a power loss, after which they vanish without sending anything.
+    pub(super) fn end_process(&self, host: u64, crash_mode: CrashMode) {
         let mut table = lock(&self.table);
-        if cut == CrashMode::Killed {
+        if crash_mode == CrashMode::Killed {
             let ids = table.listeners.keys().chain(table.sockets.keys()).filter(|id| id.host == host);
             for id in Vec::from_iter(ids.copied()) {
                 self.close_in_table(&mut table, id);
@@ -372,23 +372,27 @@ impl Connections {
         self.messages.send(envelope, Box::new(Packet { connections: self.clone(), from, kind }));
     }
 
-    fn on_syn(&self, from: SocketId, host: u64, source: SocketAddr, destination: SocketAddr) {
+    fn on_syn(&self, client_id: SocketId, host: u64, source: SocketAddr, destination: SocketAddr) {
         let mut table = lock(&self.table);
-        let id = table.allocate_id(host);
+        let server_id = table.allocate_id(host);
         let listener = match table.listener_at(host, destination.port()) {
             Some(listener) if listener.is_bound_to_interface_of(destination) => listener,
             Some(_) | None => {
-                self.send(id, PacketKind::UnsequencedReset { to: from });
+                self.send(server_id, PacketKind::UnsequencedReset { to: client_id });
                 return;
             }
         };
-        listener.backlog.push_back(Endpoint { id, local_address: destination, peer_address: source });
+        listener.backlog.push_back(Endpoint {
+            id: server_id,
+            local_address: destination,
+            peer_address: source,
+        });
         for waker in listener.wakers.drain(..) {
             waker.wake();
         }
-        let mut socket = Socket { peer_id: Some(from), ..Socket::default() };
-        self.send_segment(id, &mut socket, Segment::SynAck);
-        table.sockets.insert(id, socket);
+        let mut socket = Socket { peer_id: Some(client_id), ..Socket::default() };
+        self.send_segment(server_id, &mut socket, Segment::SynAck);
+        table.sockets.insert(server_id, socket);
     }
 
     fn on_segment(&self, from: SocketId, to: SocketId, sequence: u64, segment: Segment) {

@@ -41,11 +41,11 @@ impl Range {
         let start = prefix.into();
         // The exclusive end is the prefix with its last byte incremented. Trailing 0xff bytes cannot be incremented, so
         // they are removed first. If no byte is left, there is no upper bound.
-        let Some(last_position) = start.iter().rposition(|byte| *byte != 0xff) else {
+        let Some(incremented_position) = start.iter().rposition(|byte| *byte != 0xff) else {
             return Range { start, end: End::Open };
         };
-        let mut end_key = start[..=last_position].to_vec();
-        end_key[last_position] += 1;
+        let mut end_key = start[..=incremented_position].to_vec();
+        end_key[incremented_position] += 1;
         Range { start, end: End::Before(end_key.into()) }
     }
 

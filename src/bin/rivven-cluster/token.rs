@@ -74,12 +74,14 @@ pub async fn token(options: &Options) -> Result<(), Failure> {
     | Action::Sign { connection, .. }) = action;
     let client = connection.for_administration().client()?;
     match action {
-        Action::Create { uses, ttl, .. } => {
-            println!("{}", client.create_token(*uses, Duration::from_secs(*ttl)).await?)
+        Action::Create { uses, ttl: ttl_seconds, .. } => {
+            println!("{}", client.create_token(*uses, Duration::from_secs(*ttl_seconds)).await?)
         }
         Action::List { json, .. } => list(&client, *json).await?,
-        Action::Revoke { id, .. } => revoke(&client, id).await?,
-        Action::Sign { authority, follow, .. } => sign(&client, authority, *follow).await?,
+        Action::Revoke { id: id_or_token, .. } => revoke(&client, id_or_token).await?,
+        Action::Sign { authority: authority_dir, follow, .. } => {
+            sign(&client, authority_dir, *follow).await?
+        }
     }
     client.close();
     Ok(())

@@ -238,19 +238,21 @@ impl Channel {
     pub(crate) fn next_exchange(&mut self, now: Instant) -> Option<(u64, Request)> {
         let window_bytes = self.limit_bytes();
         let chunk_bytes = window_bytes.div_ceil(CHUNKS_PER_WINDOW);
-        let mut exchange_count = 0;
+        let mut exchange_count_in_flight = 0;
         let mut bytes_in_flight = 0;
         for exchange in self.exchanges_in_flight.values().filter(|exchange| exchange.session == self.session)
         {
-            exchange_count += 1;
+            exchange_count_in_flight += 1;
             bytes_in_flight += exchange.payload_bytes;
         }
         let fits_into_window = match self.direction {
-            Direction::Write => exchange_count < WRITE_EXCHANGES_MAX && bytes_in_flight < window_bytes,
+            Direction::Write => {
+                exchange_count_in_flight < WRITE_EXCHANGES_MAX && bytes_in_flight < window_bytes
+            }
             Direction::Read => {
                 let expected_reply_bytes = chunk_bytes.max(self.recent_reply_bytes_max);
                 let replies_per_window = window_bytes / expected_reply_bytes;
-                exchange_count < replies_per_window.max(READ_EXCHANGES_MIN)
+                exchange_count_in_flight < replies_per_window.max(READ_EXCHANGES_MIN)
             }
         };
         // Open questions need at least one exchange in flight, whose reply can carry their answers. Consumers keep one for each
@@ -261,7 +263,7 @@ impl Channel {
             Direction::Read => self.urgent_question_count.max(1),
         };
         let is_poll_due = !self.open_questions.is_empty()
-            && exchange_count < wanted_poll_count
+            && exchange_count_in_flight < wanted_poll_count
             && self.poll_backoff_until <= now;
         let has_work = !self.queued_questions.is_empty() || is_poll_due;
         if !fits_into_window || !has_work {

@@ -334,10 +334,10 @@ impl Controller {
 
     /// Handles a heartbeat.
     pub fn hear(&mut self, now: Instant, heartbeat: Heartbeat, metadata: &Metadata) {
-        let record = metadata.node(heartbeat.registration.node);
+        let node_record = metadata.node(heartbeat.registration.node);
         let watch = self.watches.entry(heartbeat.registration.node).or_default();
         let steady_gap_max = self.settings.beat_interval.saturating_mul(STEADY_GAP_HEARTBEATS);
-        watch.on_heartbeat(now, heartbeat, record, steady_gap_max);
+        watch.on_heartbeat(now, heartbeat, node_record, steady_gap_max);
     }
 
     /// Handles the result of an applied command, proposed by this controller or by an operator.
@@ -441,12 +441,12 @@ impl Controller {
 
     /// Runs one reconciliation pass over the nodes, the partitions and the current plan, and returns the commands to propose.
     ///
-    /// `observe` supplies the Raft membership and the SWIM state of a node.
+    /// `observe_node` supplies the Raft membership and the SWIM state of a node.
     pub fn review(
         &mut self,
         now: Instant,
         metadata: &Metadata,
-        observe: &dyn Fn(NodeId) -> NodeObservation,
+        observe_node: &dyn Fn(NodeId) -> NodeObservation,
     ) -> Review {
         // After a pause of this process, the silence of the other nodes means nothing.
         let was_paused = now.saturating_since(self.reviewed_at)
@@ -457,9 +457,9 @@ impl Controller {
         self.reviewed_at = now;
         self.pending_commands.retain(|_, pending| pending.retry_at > now);
         self.update_watches(now, metadata);
-        let mut commands = self.reconcile_nodes(now, metadata, observe);
+        let mut commands = self.reconcile_nodes(now, metadata, observe_node);
         commands.extend(self.move_leaders(now, metadata));
-        self.reconcile_partitions(now, metadata, observe);
+        self.reconcile_partitions(now, metadata, observe_node);
         commands.extend(self.submit_plan(now, metadata));
         commands.extend(self.move_replicas(now, metadata));
         // Drop each command whose subject already has a command in progress, and record the others as in progress.
@@ -469,8 +469,8 @@ impl Controller {
 
     /// Records since when each node has been in its current state, and forgets the unregistered nodes that are silent.
     fn update_watches(&mut self, now: Instant, metadata: &Metadata) {
-        for (node, record) in metadata.nodes() {
-            self.watches.entry(node).or_default().update_state(now, record);
+        for (node, node_record) in metadata.nodes() {
+            self.watches.entry(node).or_default().update_state(now, node_record);
         }
         self.watches.retain(|node, watch| metadata.node(*node).is_some() || watch.has_recent_heartbeat(now));
     }
@@ -480,23 +480,23 @@ impl Controller {
         &mut self,
         now: Instant,
         metadata: &Metadata,
-        observe: &dyn Fn(NodeId) -> NodeObservation,
+        observe_node: &dyn Fn(NodeId) -> NodeObservation,
     ) -> Vec<Command> {
         let verdicts: Vec<(NodeId, Verdict)> = self
             .watches
             .keys()
-            .map(|node| (*node, self.verdict(now, *node, metadata, observe(*node))))
+            .map(|node| (*node, self.verdict(now, *node, metadata, observe_node(*node))))
             .collect();
         let failed_nodes: Vec<NodeId> =
             verdicts.iter().filter(|(_, verdict)| verdict.seems_failed()).map(|(node, _)| *node).collect();
-        let mut remaining_fencings = self.update_circuit_breaker(now, metadata, &failed_nodes);
+        let mut remaining_fencing_count = self.update_circuit_breaker(now, metadata, &failed_nodes);
         let mut commands = Vec::new();
         for (node, verdict) in &verdicts {
             if verdict.seems_failed() {
-                if remaining_fencings == 0 {
+                if remaining_fencing_count == 0 {
                     continue;
                 }
-                remaining_fencings -= 1;
+                remaining_fencing_count -= 1;
             }
             commands.extend(self.command_for(*node, verdict, metadata));
         }
@@ -520,7 +520,8 @@ impl Controller {
         {
             self.recent_fencings.pop_front();
         }
-        let active_count = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count();
+        let active_count =
+            metadata.nodes().filter(|(_, node_record)| node_record.state == NodeState::Active).count();
         let recently_active_count = active_count + self.recent_fencings.len();
         let failed_count = failed_nodes.len() + self.recent_fencings.len();
         // A single failure never opens the breaker, however small the cluster is.

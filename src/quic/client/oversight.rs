@@ -171,11 +171,11 @@ impl Client {
             let page_start = cursor.max(first_session_start);
             let query = Query::Held { sessions: page_start.session..=last_session.id, from: page_start.key };
             let page: Vec<(LogIndex, Bytes)> = self.query_store(&query).await?;
-            let Some((last_session_id, last_key)) = page.last() else { break };
+            let Some((page_end_session_id, page_end_key)) = page.last() else { break };
             // A key followed by a zero byte is its immediate successor.
-            let mut successor_key = last_key.to_vec();
+            let mut successor_key = page_end_key.to_vec();
             successor_key.push(0);
-            cursor = KeyCursor { session: *last_session_id, key: successor_key.into() };
+            cursor = KeyCursor { session: *page_end_session_id, key: successor_key.into() };
             for (session_id, key) in page {
                 if let Ok(index) = remaining_sessions.binary_search_by_key(&session_id, |session| session.id)
                 {
@@ -198,15 +198,15 @@ impl Client {
         let description_key = system::description(session.id);
         if key == description_key {
             session.description = self.get(key).await?;
-        } else if let Some((queue, name)) = Queue::of_key(&key) {
-            let prefix = queue.prefix(name);
+        } else if let Some((queue_kind, name)) = Queue::of_key(&key) {
+            let queue_prefix = queue_kind.prefix(name);
             // Only locks and elections distinguish between holders and waiters.
-            let has_holders = matches!(queue, Queue::Lock | Queue::Election);
-            if has_holders && !holder_cache.contains_key(&prefix) {
-                holder_cache.insert(prefix.clone(), self.holder_keys(queue, name).await?);
+            let has_holders = matches!(queue_kind, Queue::Lock | Queue::Election);
+            if has_holders && !holder_cache.contains_key(&queue_prefix) {
+                holder_cache.insert(queue_prefix.clone(), self.holder_keys(queue_kind, name).await?);
             }
-            let is_waiting = has_holders && !holder_cache[&prefix].contains(&key);
-            session.places.push(SessionPlace { queue, name: name.to_owned(), is_waiting });
+            let is_waiting = has_holders && !holder_cache[&queue_prefix].contains(&key);
+            session.places.push(SessionPlace { queue: queue_kind, name: name.to_owned(), is_waiting });
         } else {
             session.keys.push(key);
         }
@@ -214,9 +214,9 @@ impl Client {
     }
 
     /// Returns the keys of the entries that hold a lock, or the key of the leader of an election.
-    async fn holder_keys(&self, queue: Queue, name: &str) -> Result<Vec<Bytes>, ClientError> {
-        let entries = self.read_queue(queue, name).await?;
-        let shared_holder_count = if queue == Queue::Lock {
+    async fn holder_keys(&self, queue_kind: Queue, name: &str) -> Result<Vec<Bytes>, ClientError> {
+        let entries = self.read_queue(queue_kind, name).await?;
+        let shared_holder_count = if queue_kind == Queue::Lock {
             entries.iter().take_while(|(key, entry)| is_shared_entry(key, entry)).count()
         } else {
             0

@@ -92,8 +92,8 @@ impl Volume {
     pub(super) fn current() -> io::Result<Volume> {
         let (context, kernel) = Context::current()?;
         if kernel.id == TEST_HOST {
-            let text = "the test has no disk; use files in the program of a host";
-            return Err(io::Error::new(ErrorKind::Unsupported, text));
+            let message = "the test has no disk; use files in the program of a host";
+            return Err(io::Error::new(ErrorKind::Unsupported, message));
         }
         let has_caller_crashed = context.journal.live_actor().is_none();
         let folder = if has_caller_crashed { kernel.scratch_folder() } else { kernel.device().files() };
@@ -164,14 +164,14 @@ impl Volume {
         kernel.record_activity(journal.now());
         journal.update_tally(|tally| tally.file_change_count += 1);
         let lane = program_lane(kernel.id);
-        if let Some(cut) = kernel.record_file_change(kind == ChangeKind::Structural) {
-            // The process crashes during this change. Earlier operations are complete, and the crash mode `cut` decides how much
+        if let Some(crash_mode) = kernel.record_file_change(kind == ChangeKind::Structural) {
+            // The process crashes during this change. Earlier operations are complete, and the crash mode `crash_mode` decides how much
             // of this one survives.
             kernel.complete_disk_operations();
             let _ = operation(folder);
             // Messages that the process has already sent leave the host, but its destructors must send nothing.
             context.messages.flush(kernel.id);
-            context.connections.end_process(kernel.id, cut);
+            context.connections.end_process(kernel.id, crash_mode);
             context.site.network.datagrams.mute();
             journal.interrupt_step(lane, &format!("the crash interrupts this: {description}"));
             journal.unwind_if_interrupted();

@@ -95,14 +95,17 @@ impl Groups {
     }
 
     /// Checks a report of a member.
-    pub fn on_delivery(&mut self, delivery: GroupReport, records: &Records) -> Verdict {
-        match delivery {
+    pub fn on_delivery(&mut self, report: GroupReport, record_checker: &Records) -> Verdict {
+        match report {
             GroupReport::Processed { partition, offsets, guarantee } => {
-                return self.check_processed(partition, offsets, guarantee, records);
+                return self.check_processed(partition, offsets, guarantee, record_checker);
             }
-            GroupReport::Finished { member, position, at } => {
+            GroupReport::Finished { member, position, at: index } => {
                 let partition_number = position.partition().number;
-                self.finished_positions.entry((member, partition_number)).or_default().insert(at, position);
+                self.finished_positions
+                    .entry((member, partition_number))
+                    .or_default()
+                    .insert(index, position);
             }
             GroupReport::ProcessedValues(values) => self.processed_values.extend(values),
             GroupReport::Configured { begins_at_end } => {
@@ -119,12 +122,12 @@ impl Groups {
         partition: PartitionId,
         offsets: Range<Offset>,
         guarantee: Processed,
-        records: &Records,
+        record_checker: &Records,
     ) -> Verdict {
         self.initial_partitions
             .entry(partition.topic)
-            .or_insert_with(|| records.written_partitions(partition.topic));
-        let are_repeats_allowed = self.may_have_lost_commits || records.may_have_lost(partition);
+            .or_insert_with(|| record_checker.written_partitions(partition.topic));
+        let are_repeats_allowed = self.may_have_lost_commits || record_checker.may_have_lost(partition);
         for offset in (offsets.start.value()..offsets.end.value()).map(Offset::new) {
             // Creating the map entry marks the record as processed, whatever the guarantee.
             let record = self.processed_records.entry(partition).or_default().entry(offset).or_default();
@@ -143,49 +146,49 @@ impl Groups {
     }
 
     /// Checks that a member commits what it has finished in a partition before that partition is revoked.
-    pub fn check_revocations(&self, changes: &[Change<Entry>], records: &Records) -> Verdict {
-        let keys = GroupKeys::new(GROUP_NAME, FIRST_TOPIC);
-        let member_keys = keys.members();
-        let position_keys = keys.positions();
+    pub fn check_revocations(&self, changes: &[Change<Entry>], record_checker: &Records) -> Verdict {
+        let group_keys = GroupKeys::new(GROUP_NAME, FIRST_TOPIC);
+        let member_key_range = group_keys.members();
+        let position_key_range = group_keys.positions();
         let mut committed_positions = SortedMap::<&Bytes, RecordPosition>::new();
         // The index at which each partition was last assigned to a member.
         let mut assignment_indexes = SortedMap::new();
-        let decode_member = |entry: &Option<Entry>| keys.decode_member(&entry.as_ref()?.value).ok();
-        for Change { at, key, before, after } in changes {
-            if position_keys.contains(key) {
+        let decode_member = |entry: &Option<Entry>| group_keys.decode_member(&entry.as_ref()?.value).ok();
+        for Change { at: index, key, before, after } in changes {
+            if position_key_range.contains(key) {
                 if let Some(entry) = after
-                    && let Ok(Some(position)) = keys.decode_position(&entry.value)
+                    && let Ok(Some(position)) = group_keys.decode_position(&entry.value)
                 {
                     committed_positions.insert(key, position);
                 } else {
                     committed_positions.remove(key);
                 }
             }
-            if !member_keys.contains(key) {
+            if !member_key_range.contains(key) {
                 continue;
             }
             let Some(member) = decode_member(after) else { continue };
             let previous_partitions = decode_member(before).unwrap_or_default().partitions;
             for partition_number in member.partitions.difference(&previous_partitions) {
-                assignment_indexes.insert(*partition_number, *at);
+                assignment_indexes.insert(*partition_number, *index);
             }
             let revoked_partitions = previous_partitions.difference(&member.partitions);
             for partition_number in revoked_partitions {
-                let Some(assigned_at) = assignment_indexes.get(partition_number) else { continue };
+                let Some(assignment_index) = assignment_indexes.get(partition_number) else { continue };
                 let Some(finished_position) =
-                    self.last_finished_position(&member.name, *partition_number, *assigned_at..*at)
+                    self.last_finished_position(&member.name, *partition_number, *assignment_index..*index)
                 else {
                     continue;
                 };
-                let position_key = keys.position(*partition_number);
+                let position_key = group_keys.position(*partition_number);
                 let Some(committed_position) = committed_positions.get(&position_key) else { continue };
                 // The partition IDs differ if the topic was deleted and created again.
                 if committed_position.partition() == finished_position.partition()
                     && committed_position.offset() < finished_position.offset()
-                    && !records.may_have_lost(finished_position.partition())
+                    && !record_checker.may_have_lost(finished_position.partition())
                 {
                     let description = format!(
-                        "at index {at}, {} gives up {finished_position:?}, and has committed {committed_position:?}",
+                        "at index {index}, {} gives up {finished_position:?}, and has committed {committed_position:?}",
                         member.name
                     );
                     return broken(Rule::Groups, description);
@@ -212,7 +215,7 @@ impl Groups {
         &self,
         metadata: &Metadata,
         running_nodes: &BTreeSet<u64>,
-        records: &Records,
+        record_checker: &Records,
     ) -> Option<String> {
         if !self.has_group {
             return None;
@@ -220,7 +223,12 @@ impl Groups {
         let (topic, topic_record) = metadata.topic_named(FIRST_TOPIC)?;
         let mut partition_numbers = (0..).take(topic_record.partitions.len());
         partition_numbers.find_map(|number| {
-            self.describe_partition_backlog(PartitionId { topic, number }, metadata, running_nodes, records)
+            self.describe_partition_backlog(
+                PartitionId { topic, number },
+                metadata,
+                running_nodes,
+                record_checker,
+            )
         })
     }
 
@@ -230,10 +238,10 @@ impl Groups {
         id: PartitionId,
         metadata: &Metadata,
         running_nodes: &BTreeSet<u64>,
-        records: &Records,
+        record_checker: &Records,
     ) -> Option<String> {
         // After a loss, offsets may be used again, so the records are compared by their values.
-        if let Some(remaining_records) = records.records_after_loss(metadata, running_nodes, id)
+        if let Some(remaining_records) = record_checker.records_after_loss(metadata, running_nodes, id)
             && !self.begins_at_end
         {
             let (missing_offset, _) =
@@ -242,25 +250,25 @@ impl Groups {
                 "the group has not processed the record at {missing_offset} of {id}, which has lost others"
             ));
         }
-        let readable_offsets = records.readable_offsets(metadata, running_nodes, id)?;
+        let readable_offsets = record_checker.readable_offsets(metadata, running_nodes, id)?;
         if self.begins_at_end && self.may_have_lost_commits {
             // Without its committed positions, the group may have skipped to the end again.
             return None;
         }
         let empty = SortedMap::new();
-        let processed = self.processed_records.get(&id).unwrap_or(&empty);
+        let processed_by_offset = self.processed_records.get(&id).unwrap_or(&empty);
         // A group that begins at the end may skip the records before its first one, but only in partitions that had records then.
-        let is_newer_than_group =
+        let was_empty_at_group_start =
             self.initial_partitions.get(&id.topic).is_some_and(|initial| !initial.contains(&id.number));
-        let first_required = if self.begins_at_end && !is_newer_than_group {
+        let first_required = if self.begins_at_end && !was_empty_at_group_start {
             // If the group has processed no record of the partition, it may have skipped all of them.
-            let first_processed = *processed.keys().next()?;
+            let first_processed = *processed_by_offset.keys().next()?;
             readable_offsets.start.max(first_processed)
         } else {
             readable_offsets.start
         };
         let missing_offset = (first_required.value()..readable_offsets.end.value())
-            .find(|offset| !processed.contains_key(&Offset::new(*offset)))?;
+            .find(|offset| !processed_by_offset.contains_key(&Offset::new(*offset)))?;
         Some(format!(
             "the group has not processed the record at {missing_offset} of {id}, which ends at {}",
             readable_offsets.end
@@ -270,12 +278,15 @@ impl Groups {
 
 /// Checks that no partition is in the keys of two members, after any change of the log.
 pub fn check_owners(changes: &[Change<Entry>]) -> Verdict {
-    let keys = GroupKeys::new(GROUP_NAME, FIRST_TOPIC);
-    let member_keys = keys.members();
+    let group_keys = GroupKeys::new(GROUP_NAME, FIRST_TOPIC);
+    let member_key_range = group_keys.members();
     let mut partitions_by_member = SortedMap::<&Bytes, BTreeSet<u32>>::new();
-    for Change { at, key, after, .. } in changes.iter().filter(|change| member_keys.contains(&change.key)) {
+    for Change { at: index, key, after, .. } in
+        changes.iter().filter(|change| member_key_range.contains(&change.key))
+    {
         partitions_by_member.remove(key);
-        let Some(member) = after.as_ref().and_then(|entry| keys.decode_member(&entry.value).ok()) else {
+        let Some(member) = after.as_ref().and_then(|entry| group_keys.decode_member(&entry.value).ok())
+        else {
             continue;
         };
         if let Some(partition_number) = partitions_by_member
@@ -285,7 +296,7 @@ pub fn check_owners(changes: &[Change<Entry>]) -> Verdict {
         {
             return broken(
                 Rule::Groups,
-                format!("at index {at}, partition {partition_number} has two owners"),
+                format!("at index {index}, partition {partition_number} has two owners"),
             );
         }
         partitions_by_member.insert(key, member.partitions);
@@ -300,21 +311,21 @@ pub fn check_commits(
     changes: &[Change<Entry>],
     transaction_sessions: &SortedMap<LogIndex, LogIndex>,
 ) -> Verdict {
-    let keys = GroupKeys::new(GROUP_NAME, FIRST_TOPIC);
-    let member_keys = keys.members();
-    let position_keys = keys.positions();
+    let group_keys = GroupKeys::new(GROUP_NAME, FIRST_TOPIC);
+    let member_key_range = group_keys.members();
+    let position_key_range = group_keys.positions();
     // The session that holds each member key; `None` if the key is deleted or has no session.
     let mut member_sessions = SortedMap::new();
-    for Change { at, key, after, .. } in changes {
-        if member_keys.contains(key) {
+    for Change { at: index, key, after, .. } in changes {
+        if member_key_range.contains(key) {
             member_sessions.insert(key, after.as_ref().and_then(|entry| entry.session));
-        } else if let Some(session) = transaction_sessions.get(at)
-            && position_keys.contains(key)
+        } else if let Some(session) = transaction_sessions.get(index)
+            && position_key_range.contains(key)
             && !member_sessions.values().any(|member_session| *member_session == Some(*session))
         {
             return broken(
                 Rule::Groups,
-                format!("at index {at}, session {session} commits, and is no member"),
+                format!("at index {index}, session {session} commits, and is no member"),
             );
         }
     }

@@ -55,10 +55,10 @@ impl DatabaseDisk {
         self.device.settle();
     }
 
-    /// Simulates a crash of the kind `cut`, which may lose unsynced writes.
-    pub(super) fn cut(&self, cut: CrashMode, rng: &mut Stream) {
+    /// Simulates a crash of the kind `crash_mode`, which may lose unsynced writes.
+    pub(super) fn cut(&self, crash_mode: CrashMode, rng: &mut Stream) {
         if self.has_database {
-            self.device.cut(cut, rng);
+            self.device.cut(crash_mode, rng);
         }
     }
 
@@ -145,10 +145,10 @@ impl NodeDisk {
         if !self.database.has_database {
             return true;
         }
-        let verified = self.run_offline_command(binary, |disk, machine| {
+        let verification = self.run_offline_command(binary, |disk, machine| {
             verify_database(&disk.read_durable(owner)?, machine)
         });
-        !self.is_excused_by_missing_state(&verified)
+        !self.is_excused_by_missing_state(&verification)
     }
 
     /// Returns the contents of the database if replaying the log of the `survivor` does not lead to them.

@@ -63,9 +63,9 @@ impl Cluster {
         let rack_count = *pick(&mut rng, &[0, 2, 3, 3]);
         let node_count = rng.between(3, 7);
         let mut hosts = SortedMap::new();
-        for number in 1..=node_count {
+        for node_number in 1..=node_count {
             // The first node needs a large disk, because `imitate_restore` puts a whole topic on it.
-            let segment_count = if number == 1 {
+            let segment_count = if node_number == 1 {
                 LARGE_DISK_SEGMENTS
             } else {
                 *pick(&mut rng, &[9, 12, 20, LARGE_DISK_SEGMENTS])
@@ -73,11 +73,11 @@ impl Cluster {
             let capacity_bytes = segment_count * SEGMENT_BYTES;
             let folder = SimFolder::default();
             folder.limit_free_space(Some(capacity_bytes));
-            let rack = if rack_count == 0 { None } else { Some(format!("rack{}", number % rack_count)) };
+            let rack = if rack_count == 0 { None } else { Some(format!("rack{}", node_number % rack_count)) };
             if verbose {
-                println!("node {number} is in {rack:?}, and has room for {segment_count} segments");
+                println!("node {node_number} is in {rack:?}, and has room for {segment_count} segments");
             }
-            hosts.insert(node_id(number), Host { rack, capacity_bytes, folder, store: None });
+            hosts.insert(node_id(node_number), Host { rack, capacity_bytes, folder, store: None });
         }
         Cluster {
             rng,
@@ -237,10 +237,10 @@ impl Driver for Cluster {
     }
 
     fn end_turn(&mut self, node: NodeId, _input_count: u32) {
-        let is_full = self.processes.node(node).accepts_only_deletions();
-        let has_changed = self.checker.observe_disk(node, is_full);
+        let is_disk_full = self.processes.node(node).accepts_only_deletions();
+        let has_changed = self.checker.observe_disk(node, is_disk_full);
         if has_changed {
-            self.print_event(format_args!("node {node} is full: {is_full}"));
+            self.print_event(format_args!("node {node} is full: {is_disk_full}"));
         }
     }
 }

@@ -90,7 +90,7 @@ impl Records {
         metadata: &Metadata,
     ) -> Verdict {
         let node_responses: Vec<(u64, ClientResponse)> =
-            self.queued_responses.extract_if(.., |(owner, _)| *owner == node).collect();
+            self.queued_responses.extract_if(.., |(responder, _)| *responder == node).collect();
         for (_, response) in node_responses {
             let Some(id) = response.partition() else { continue };
             if metadata.partition(id).is_none() {
@@ -141,9 +141,9 @@ impl Records {
             if may_predate_unclean_election {
                 continue;
             }
-            let may_be_committed_unseen = self.is_on_all_electable_replicas(id, partition, &response)
+            let may_have_unchecked_commit = self.is_on_all_electable_replicas(id, partition, &response)
                 && committing_leader(metadata, running_nodes, id, partition).is_none();
-            if !may_be_committed_unseen {
+            if !may_have_unchecked_commit {
                 first_violation.get_or_insert(mismatch.to_string());
             }
             self.unconfirmed_responses.push(response);
@@ -171,11 +171,11 @@ impl Records {
         response: &ClientResponse,
         epoch_bound: LeaderEpoch,
     ) -> Option<Offset> {
-        let partition_keys =
+        let partition_key_range =
             (id, Offset::default(), LeaderEpoch::default())..=(id, Offset::new(u64::MAX), epoch_bound);
         let mut earlier_batches = self
             .written_records
-            .range(partition_keys)
+            .range(partition_key_range)
             .filter(|((.., epoch), _)| *epoch < epoch_bound)
             .map(|((_, first_offset, _), encoded_records)| (*first_offset, encoded_records));
         if let ClientResponse::Record { offset, value, .. } = response {
@@ -215,7 +215,7 @@ impl Records {
         if self.has_unknown_baseline(id) {
             return Ok(());
         }
-        let may_have_lost = self.may_have_lost(id);
+        let may_have_lost_records = self.may_have_lost(id);
         let deleted_before = self.deleted_before(id);
         let committed = self.committed.entry(id).or_default();
         match response {
@@ -225,7 +225,7 @@ impl Records {
             }
             // A client derives these from two responses, between which the partition may have lost records.
             ClientResponse::Diverged(_) | ClientResponse::Reordered(_) | ClientResponse::Skipped { .. }
-                if may_have_lost =>
+                if may_have_lost_records =>
             {
                 Ok(())
             }
@@ -260,15 +260,15 @@ impl Records {
             ClientResponse::Acknowledged { first: first_offset, stamp, .. } => {
                 match committed.batches.get(first_offset) {
                     Some(batch) if batch.meta.stamp == Some(*stamp) => Ok(()),
-                    found => violation(format!(
-                        "node {node} has acknowledged {stamp:?} at {first_offset} of {id}, where {found:?} is committed"
+                    actual => violation(format!(
+                        "node {node} has acknowledged {stamp:?} at {first_offset} of {id}, where {actual:?} is committed"
                     )),
                 }
             }
             ClientResponse::Record { offset, value, .. } => match self.committed_value(id, *offset) {
                 Some(committed_value) if committed_value == *value => Ok(()),
-                found => violation(format!(
-                    "a client saw {value:?} at {offset} of {id}, where {found:?} is committed"
+                actual => violation(format!(
+                    "a client saw {value:?} at {offset} of {id}, where {actual:?} is committed"
                 )),
             },
             ClientResponse::Read { from, batches, .. } => {

@@ -277,14 +277,14 @@ impl<A: Application> World<A> {
     pub(super) fn maybe_schedule_brief_power_loss(&mut self, node: u64) {
         let may_have_unsynced_data = core::mem::take(&mut self.host(node).may_have_unsynced_data);
         let are_faults_over = self.now >= self.scenario.shape.faults_until * MILLISECOND;
-        let stream = self.choices.stream(Draw::Disk, node);
-        if may_have_unsynced_data && !are_faults_over && stream.chance(1, 2) {
+        let rng = self.choices.stream(Draw::Disk, node);
+        if may_have_unsynced_data && !are_faults_over && rng.chance(1, 2) {
             // The bound of the delay is a power of two from 256 µs to 131 ms, so that short delays are as common as
             // long ones.
-            let micros_max = 1 << stream.between(8, 18);
-            let at = self.now + stream.below(micros_max) * MICROSECOND;
+            let delay_micros_bound = 1 << rng.between(8, 18);
+            let power_loss_at = self.now + rng.below(delay_micros_bound) * MICROSECOND;
             let process_number = self.host(node).last_process_number;
-            self.queue.push(at, Event::BriefPowerLoss { node, process_number });
+            self.queue.push(power_loss_at, Event::BriefPowerLoss { node, process_number });
         }
     }
 
