@@ -12,8 +12,8 @@
 //! and the commit index and the applied index move to it. So raft-rs never has a snapshot that is not applied
 //! yet, during which an election would look for configuration changes in entries that no longer exist.
 //!
-//! What remains to be written is the record that names the snapshot as the current one. The caller holds every
-//! acknowledgment back until that record is durable, as for any other `Ready`.
+//! What remains is the write that marks the snapshot as the current one. The caller holds every acknowledgment
+//! back until that write is durable, as for any other `Ready` of raft-rs.
 //!
 //! The checks in this file are stricter than those of raft-rs, which replaces its log first and checks the
 //! configuration afterwards.
@@ -53,6 +53,7 @@ impl Raft {
         check_snapshot_metadata(self.id(), term, position, membership)?;
         let raft_log = &raft.raft_log;
         let index = position.index.value();
+        // A log that already contains the snapshot's last entry needs no snapshot.
         if index <= raft_log.committed || raft_log.match_term(index, position.term.value()) {
             return Err(Refusal::SnapshotBehind);
         }
@@ -74,7 +75,7 @@ impl Raft {
         message.term = term.value();
         message.set_snapshot(snapshot_to_raft(&snapshot));
         self.installing_snapshot = Some(snapshot);
-        // The snapshot covers the queued entries, because it is admitted only if it is beyond the commit index.
+        // The snapshot covers the committed entries that wait to be output, because it lies beyond the commit index.
         self.committed_queue.clear();
         self.raw.step(message).expect("raft-rs knows its leader");
     }
@@ -152,7 +153,7 @@ pub fn admit_first_snapshot(
     position: Position,
     membership: &Membership,
 ) -> Result<(), Refusal> {
-    // A joining node has no term to compare with. The bound for indexes also keeps terms from overflowing.
+    // A joining node has no term to compare with, so the term is only kept far from overflowing, like an index.
     let is_term_plausible = term.value() <= INDEX_MAX;
     if !membership.learners().contains(&own_id) || !is_term_plausible {
         return Err(Refusal::MalformedSnapshot);
@@ -160,6 +161,7 @@ pub fn admit_first_snapshot(
     check_snapshot_metadata(own_id, term, position, membership)
 }
 
+/// Checks that the position and the members of a snapshot are well-formed. `term` is that of the leader that sends it.
 fn check_snapshot_metadata(
     own_id: NodeId,
     term: Term,

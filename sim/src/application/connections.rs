@@ -127,8 +127,7 @@ struct Packet {
 enum PacketKind {
     /// A request to connect.
     Syn {
-        /// The host that has the address `destination`.
-        host: u64,
+        destination_host: u64,
         source: SocketAddr,
         destination: SocketAddr,
     },
@@ -190,7 +189,9 @@ impl Connections {
         let local_ip = if peer_address.ip().is_loopback() { peer_address.ip() } else { ip_address(host) };
         let local_address = SocketAddr::new(local_ip, table.allocate_port(host));
         table.sockets.insert(id, Socket::default());
-        self.send(id, PacketKind::Syn { host: peer_host, source: local_address, destination: peer_address });
+        let syn =
+            PacketKind::Syn { destination_host: peer_host, source: local_address, destination: peer_address };
+        self.send(id, syn);
         Endpoint { id, local_address, peer_address }
     }
 
@@ -353,7 +354,7 @@ impl Connections {
 
     fn send(&self, from: SocketId, kind: PacketKind) {
         let (destination_host, retransmit_for_ms) = match &kind {
-            PacketKind::Syn { host: destination_host, .. } => (*destination_host, CONNECT_TIMEOUT_MS),
+            PacketKind::Syn { destination_host, .. } => (*destination_host, CONNECT_TIMEOUT_MS),
             PacketKind::Segment { to, .. } | PacketKind::UnsequencedReset { to } => {
                 (to.host, SEND_TIMEOUT_MS)
             }
@@ -361,17 +362,18 @@ impl Connections {
         // The operating system sends everything except SYNs and data, even while the process is paused.
         let is_from_process =
             matches!(kind, PacketKind::Syn { .. } | PacketKind::Segment { segment: Segment::Data(_), .. });
-        let text = kind.describe();
+        // The timeline has one lane for the program of each host.
         let envelope = Envelope {
             from: program_lane(from.host),
             to: program_lane(destination_host),
             is_from_process,
             retransmit_for_ms,
-            text,
+            text: kind.describe(),
         };
         self.messages.send(envelope, Box::new(Packet { connections: self.clone(), from, kind }));
     }
 
+    /// Queues a new connection at the listener of `destination` on `host`, or refuses it with a reset.
     fn on_syn(&self, client_id: SocketId, host: u64, source: SocketAddr, destination: SocketAddr) {
         let mut table = lock(&self.table);
         let server_id = table.allocate_id(host);
@@ -429,8 +431,8 @@ impl Payload for Packet {
     fn arrive(self: Box<Self>) {
         let Packet { connections, from, kind } = *self;
         match kind {
-            PacketKind::Syn { host, source, destination } => {
-                connections.on_syn(from, host, source, destination);
+            PacketKind::Syn { destination_host, source, destination } => {
+                connections.on_syn(from, destination_host, source, destination);
             }
             PacketKind::Segment { to, sequence, segment } => {
                 connections.on_segment(from, to, sequence, segment)
@@ -443,6 +445,7 @@ impl Payload for Packet {
         }
     }
 
+    /// Checks whether the sender has stopped retransmitting the packet.
     fn is_abandoned(&self) -> bool {
         let table = lock(&self.connections.table);
         match self.kind {
@@ -453,6 +456,7 @@ impl Payload for Packet {
         }
     }
 
+    /// Times the sender out, because the packet will never arrive.
     fn fail(self: Box<Self>) {
         let Packet { connections, from, kind } = *self;
         let mut table = lock(&connections.table);
@@ -537,7 +541,8 @@ impl Listener {
 
 impl Socket {
     fn handle_reset(&mut self) {
-        self.fail(if self.peer_id.is_none() {
+        let is_connecting = self.peer_id.is_none();
+        self.fail(if is_connecting {
             ErrorKind::ConnectionRefused
         } else if self.has_received_fin {
             ErrorKind::BrokenPipe

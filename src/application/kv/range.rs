@@ -17,7 +17,6 @@ pub struct Range {
 }
 
 /// The upper bound of a [`Range`].
-
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 enum End {
     /// The range contains only its start key.
@@ -114,8 +113,8 @@ impl Range {
             End::Before(end) if *end <= self.start => true,
             // The range must end exactly where the keys with the prefix end, unless those have no upper bound.
             End::Before(_) | End::Open => {
-                let prefix_end = Range::prefix(prefix.to_vec()).end;
-                prefix_end == End::Open || prefix_end == self.end
+                let prefix_range = Range::prefix(prefix.to_vec());
+                prefix_range.end == End::Open || prefix_range.end == self.end
             }
         }
     }

@@ -98,7 +98,8 @@ async fn list(client: &Client, as_json: bool) -> Result<(), Failure> {
         }
     }
     // Errors are ignored, because nodes of earlier releases do not support this request.
-    for id in client.stale_tokens().await.unwrap_or_default() {
+    let stale_token_ids = client.stale_tokens().await.unwrap_or_default();
+    for id in stale_token_ids {
         eprintln!(
             "note: token {id} is for a CA that is no longer trusted, so no node can join with it; create another one"
         );
@@ -125,13 +126,14 @@ async fn revoke(client: &Client, id_or_token: &str) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Signs the certificates of waiting nodes: once, or with `--follow` until the process is interrupted.
 async fn sign(client: &Client, authority_dir: &Path, is_following: bool) -> Result<(), Failure> {
     // Fails at once on a wrong path. With `--follow`, later errors are retried, because the CA may be in the middle of a rotation.
     Authority::read(authority_dir)?;
     let mut last_reported_error = None;
     loop {
-        let attempt = async { client.sign_pending_joins(&Authority::read(authority_dir)?).await };
-        match attempt.await {
+        let read_ca_and_sign = async { client.sign_pending_joins(&Authority::read(authority_dir)?).await };
+        match read_ca_and_sign.await {
             Ok(signed_nodes) if signed_nodes.is_empty() && !is_following => {
                 println!("no joining node is waiting for a certificate")
             }

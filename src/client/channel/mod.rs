@@ -66,6 +66,7 @@ pub(crate) type Outcome = (Option<ClusterId>, Result<Reply, Failure>);
 /// The questions for one node, either of producers or of consumers, and the exchanges that carry them.
 #[derive(Debug)]
 pub(crate) struct Channel {
+    /// `Write` for producers, and `Read` for consumers.
     direction: Direction,
     /// Random ID of the current session with the node. It is replaced whenever answers may have been lost.
     session: u64,
@@ -76,11 +77,11 @@ pub(crate) struct Channel {
     last_issued_number: u64,
     /// Questions that are not sent yet.
     queued_questions: FairQueue<PartitionId, QueuedQuestion>,
-    /// Position of each unsent question in `queued`, by its tag.
+    /// Position of each unsent question in `queued_questions`, by its tag.
     queue_keys_by_tag: SortedMap<u64, QueueKey>,
     /// Questions that were sent and have no answer, by their tags.
     open_questions: SortedMap<u64, OpenQuestion>,
-    /// Number of urgent questions in `open_questions`.
+    /// Number of [urgent](OpenQuestion::is_urgent) questions in `open_questions`.
     urgent_question_count: usize,
     /// Sum of the bytes that the queued and open questions ask to read at once, as opposed to waiting for new records.
     backlog_bytes: usize,
@@ -90,7 +91,8 @@ pub(crate) struct Channel {
     /// Bytes of records in the longest recent reply, as an estimate for the next. The last reply alone could be short, and would
     /// then admit so many polls that new questions would not fit into the window.
     recent_reply_bytes_max: usize,
-    /// Whether the last reply had as many bytes of records as its exchange allowed. The node then has more records, even if no question is urgent.
+    /// Whether the last reply had as many bytes of records as its exchange allowed. The node then has more records, even if no
+    /// question is urgent.
     has_exhausted_grant: bool,
     /// End of the backoff after a failed exchange.
     poll_backoff_until: Instant,
@@ -198,10 +200,10 @@ impl Channel {
         }
     }
 
-    /// Reports a rejection or a failure as the outcome of a question.
-    fn fail_question(&mut self, tag: u64, result: Result<Reply, Failure>) {
-        let cluster = None;
-        let outcome = (cluster, result);
+    /// Reports a rejection (which is a [`Reply`]) or a failure as the outcome of a question.
+    fn fail_question(&mut self, tag: u64, rejection_or_failure: Result<Reply, Failure>) {
+        let cluster_id = None;
+        let outcome = (cluster_id, rejection_or_failure);
         self.outcomes.push_back((tag, outcome));
     }
 
@@ -237,6 +239,7 @@ impl Channel {
     /// Returns the next exchange that is to be sent, with its number.
     pub(crate) fn next_exchange(&mut self, now: Instant) -> Option<(u64, Request)> {
         let window_bytes = self.limit_bytes();
+        // A *chunk* is the part of the window that one exchange may carry, or receive in its reply.
         let chunk_bytes = window_bytes.div_ceil(CHUNKS_PER_WINDOW);
         let mut exchange_count_in_flight = 0;
         let mut bytes_in_flight = 0;
@@ -280,8 +283,9 @@ impl Channel {
         let mut payload_bytes = 0;
         while questions.len() < questions_max() {
             // The first batch is taken even if it is larger than a chunk.
+            let has_taken_records = payload_bytes > 0;
             let fits = |question: &QueuedQuestion| {
-                payload_bytes == 0 || payload_bytes + question.payload_bytes() <= chunk_bytes
+                !has_taken_records || payload_bytes + question.payload_bytes() <= chunk_bytes
             };
             let Some(next_question) = self.queued_questions.pop_if(fits) else { break };
             payload_bytes += next_question.payload_bytes();
@@ -340,7 +344,8 @@ impl Channel {
         self.poll_backoff_until = now + POLL_BACKOFF;
         let is_busy = rejection_or_failure == Ok(Reply::Rejected(Rejection::Busy));
         let may_have_lost_answers = matches!(rejection_or_failure, Err(Failure::Lost(_)));
-        // A poll has no questions of its own to fail. Unless the node is only busy, its failure therefore fails all open ones.
+        // A failed poll has no questions of its own to fail. So it ends the session, which fails all open questions, unless the
+        // node is only busy.
         let keeps_session = is_busy || (exchange.has_questions && !may_have_lost_answers);
         let failed_tags: Vec<u64> = self
             .open_questions
@@ -373,7 +378,9 @@ impl Channel {
         }
         self.has_exhausted_grant = reply_bytes >= exchange.granted_bytes;
         for (tag, answer) in answers {
-            if self.close_question(tag) {
+            let was_open = self.close_question(tag);
+            if was_open {
+                // `Told` is the reply that a standalone request for this partition would have had.
                 let outcome = (Some(cluster), Ok(Reply::Told(answer)));
                 self.outcomes.push_back((tag, outcome));
             }

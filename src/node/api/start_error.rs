@@ -56,7 +56,7 @@ pub enum StartError {
     /// Proceed as for [`StartError::Recovery`].
     #[error("the data directory belongs to a cluster member, but its snapshot is missing; check the disk")]
     SnapshotMissing,
-    /// The data directory needs another state machine, or a version that this binary does not support.
+    /// The data directory has other *rules*: it needs another state machine, or a version that this binary does not support.
     ///
     /// Start a binary that supports it.
     #[error(transparent)]
@@ -110,6 +110,7 @@ impl StartError {
             StartError::Database(DatabaseError::Failed(_))
             | StartError::Recovery(_)
             | StartError::SnapshotMissing => false,
+            // The other errors mean that the database does not fit this node or this binary, or that a restore must be repeated.
             StartError::Database(_) => true,
         }
     }

@@ -57,7 +57,7 @@
 //!
 //! | File | Contents |
 //! |---|---|
-//! | `heartbeat` | heartbeats, reports of fitness, and the hints from gossip |
+//! | `heartbeat` | heartbeats, reports of whether a node is fit to lead partitions, and the hints from gossip |
 //! | `watch` | per-node state: the last heartbeat, and how often the node has flapped |
 //! | `decision`, `verdict` | the decision about each node, and its reason |
 //! | `leaders` | moving leaderships back to preferred leaders, and away from unfit nodes |
@@ -217,7 +217,8 @@ impl Settings {
         if beat_interval.is_zero() {
             return Err(SettingsError::NoInterval);
         }
-        if fence_delay / 2 < beat_interval {
+        let tolerates_lost_heartbeat = fence_delay / 2 >= beat_interval;
+        if !tolerates_lost_heartbeat {
             return Err(SettingsError::TooHasty { fence_delay, beat_interval });
         }
         if self.silence_max < fence_delay {
@@ -292,7 +293,7 @@ pub struct Controller {
     observing_since: Instant,
     /// Time of the last review.
     reviewed_at: Instant,
-    /// What the controller has observed of each node: its heartbeats, fencings and fitness.
+    /// What the controller has observed of each node: its heartbeats, its fencings, and whether it is fit to lead.
     watches: SortedMap<NodeId, Watch>,
     /// Commands in progress.
     pending_commands: SortedMap<Subject, PendingCommand>,
@@ -370,7 +371,8 @@ impl Controller {
         let has_changed = matches!(result, Ok(Outcome::Changed));
         if has_changed && let Command::FenceNode { node, reason, .. } = command {
             let watch = self.watches.entry(*node).or_default();
-            watch.record_fencing(now, self.settings.calm);
+            let fencing_count_half_life = self.settings.calm;
+            watch.record_fencing(now, fencing_count_half_life);
             if seems_failed(*reason) {
                 self.recent_fencings.push_back(now);
             }
@@ -380,6 +382,7 @@ impl Controller {
             Command::FenceNode { .. } | Command::UnfenceNode { .. } | Command::FinishPlan { .. }
         );
         if has_changed && may_need_repairs {
+            // Search for repairs in the next review.
             self.moves.next_search_at = now;
         }
         for delta in deltas {
@@ -428,7 +431,8 @@ impl Controller {
     pub(crate) fn postpone_retries(&mut self, now: Instant, applied_index: LogIndex) {
         let next_review = now + self.interval();
         for pending in self.pending_commands.values_mut() {
-            if pending.last_index > applied_index {
+            let awaits_apply = pending.last_index > applied_index;
+            if awaits_apply {
                 pending.retry_at = pending.retry_at.max(next_review);
             }
         }
@@ -459,6 +463,7 @@ impl Controller {
         self.update_watches(now, metadata);
         let mut commands = self.reconcile_nodes(now, metadata, observe_node);
         commands.extend(self.move_leaders(now, metadata));
+        // This only looks for repairs. `move_replicas` turns them into commands.
         self.reconcile_partitions(now, metadata, observe_node);
         commands.extend(self.submit_plan(now, metadata));
         commands.extend(self.move_replicas(now, metadata));
@@ -522,6 +527,7 @@ impl Controller {
         }
         let active_count =
             metadata.nodes().filter(|(_, node_record)| node_record.state == NodeState::Active).count();
+        // Nodes that were just fenced count as both active and failed, so that fencing them does not close the breaker.
         let recently_active_count = active_count + self.recent_fencings.len();
         let failed_count = failed_nodes.len() + self.recent_fencings.len();
         // A single failure never opens the breaker, however small the cluster is.
@@ -539,7 +545,7 @@ impl Controller {
         if may_fence_one { 1 } else { 0 }
     }
 
-    /// Records a command as in progress. Returns `false` if its subject already has a command in progress.
+    /// Records a command as in progress, and returns whether it may be proposed: not if its subject has another one in progress.
     fn try_track_command(&mut self, now: Instant, command: &Command) -> bool {
         let Some(subject) = subject_of(command) else { return true };
         if self.pending_commands.contains_key(&subject) {

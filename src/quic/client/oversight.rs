@@ -132,6 +132,7 @@ impl Client {
     /// Reads the selected sessions page by page, without their keys.
     async fn read_session_table(&self, selector: SessionSelector) -> Result<Vec<SessionStatus>, ClientError> {
         let mut sessions = Vec::new();
+        // Index 0 is below every session ID.
         let mut page_start_id = LogIndex::default();
         let mut first_applied_index = None;
         loop {
@@ -169,6 +170,7 @@ impl Client {
             // Skip ahead to the first remaining session, past the keys of sessions that were not selected.
             let first_session_start = KeyCursor { session: first_session.id, key: Bytes::new() };
             let page_start = cursor.max(first_session_start);
+            // `Held` lists the ephemeral keys of a range of sessions.
             let query = Query::Held { sessions: page_start.session..=last_session.id, from: page_start.key };
             let page: Vec<(LogIndex, Bytes)> = self.query_store(&query).await?;
             let Some((page_end_session_id, page_end_key)) = page.last() else { break };
@@ -182,6 +184,7 @@ impl Client {
                     self.add_key(&mut remaining_sessions[index], key, &mut holder_cache).await?;
                 }
             }
+            // The session at the cursor may have more keys on the next page.
             let finished_count = remaining_sessions.partition_point(|session| session.id < cursor.session);
             remaining_sessions = &mut remaining_sessions[finished_count..];
         }
@@ -222,7 +225,7 @@ impl Client {
             0
         };
         // The shared entries at the front of a lock's queue hold it together. If there are none, the first entry is the holder.
-        let holder_count = shared_holder_count.max(1);
+        let holder_count = if shared_holder_count > 0 { shared_holder_count } else { 1 };
         Ok(entries.into_iter().take(holder_count).map(|(key, _)| key).collect())
     }
 }

@@ -44,7 +44,7 @@ impl Client {
             return Ok(Some(health));
         }
         match reply {
-            // An earlier release answers, but without the health.
+            // An earlier release answers, but its reply has no health report.
             Reply::Answer { .. } => Ok(None),
             Reply::Rejected(rejection) => Err(rejection.into()),
             other => Err(ClientError::unexpected(&other)),
@@ -62,6 +62,7 @@ impl Client {
         &self,
         address: &PeerName,
     ) -> Result<Option<MachineStatus>, ClientError> {
+        // The reply to a health request includes the status of the state machine.
         let reply = self.request(address, NodeRequest::Health.into()).await?;
         decode_machine_status(reply)
     }
@@ -166,8 +167,9 @@ impl Client {
         let probe = Query::Count(Range::key(""));
         let answer = self.query(probe.encode()).await?.answer;
         // The store answers with a count. The store of release 0.1.0 instead looks the query up as a key, or rejects it.
-        let has_store = decode_answer::<u64>(&answer).is_ok()
-            || matches!(Answer::decode(&answer), Ok(Answer::Value(_) | Answer::Malformed));
+        let is_count = decode_answer::<u64>(&answer).is_ok();
+        let has_store =
+            is_count || matches!(Answer::decode(&answer), Ok(Answer::Value(_) | Answer::Malformed));
         if !has_store {
             return Err(ClientError::NoMap);
         }

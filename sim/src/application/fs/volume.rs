@@ -15,6 +15,9 @@ use crate::application::journal::{TEST_HOST, program_lane};
 use crate::application::kernel::Kernel;
 use crate::cluster::storage::folder::SimFolder;
 
+/// The normalized path of the root directory.
+const ROOT_PATH: &str = "";
+
 /// The files of a host, as one of its processes sees them.
 #[derive(Clone)]
 pub(super) struct Volume {
@@ -25,7 +28,7 @@ pub(super) struct Volume {
     is_scratch: bool,
 }
 
-/// What a change does to a file.
+/// What a change does to a file. Some crashes wait for a structural change.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(super) enum ChangeKind {
     WriteOrSync,
@@ -95,6 +98,7 @@ impl Volume {
             let message = "the test has no disk; use files in the program of a host";
             return Err(io::Error::new(ErrorKind::Unsupported, message));
         }
+        // The journal knows whose code is running, and reports no live actor while a crashed process unwinds.
         let has_caller_crashed = context.journal.live_actor().is_none();
         let folder = if has_caller_crashed { kernel.scratch_folder() } else { kernel.device().files() };
         Ok(Volume { context, kernel, folder, is_scratch: has_caller_crashed })
@@ -107,8 +111,7 @@ impl Volume {
 
     /// Returns the metadata of a file or directory, or `None` if it does not exist.
     pub(super) fn lookup(&self, path: &str) -> io::Result<Option<Metadata>> {
-        let is_root = path.is_empty();
-        if is_root || self.folder.has(&format!("{path}/")) {
+        if path == ROOT_PATH || self.folder.has(&format!("{path}/")) {
             return Ok(Some(Metadata { length: None }));
         }
         if !self.folder.has(path) {
@@ -129,8 +132,10 @@ impl Volume {
 
     /// Fails unless the parent of `path` is a directory. The root is its own parent.
     pub(super) fn check_parent(&self, path: &str) -> io::Result<()> {
-        let (parent, _file_name) = path.rsplit_once('/').unwrap_or_default();
-        self.check_directory(parent)
+        match path.rsplit_once('/') {
+            Some((parent, _file_name)) => self.check_directory(parent),
+            None => self.check_directory(ROOT_PATH),
+        }
     }
 
     /// Returns the paths of everything below a directory, in ascending order. The paths of directories end with a slash.
@@ -164,9 +169,10 @@ impl Volume {
         kernel.record_activity(journal.now());
         journal.update_tally(|tally| tally.file_change_count += 1);
         let lane = program_lane(kernel.id);
-        if let Some(crash_mode) = kernel.record_file_change(kind == ChangeKind::Structural) {
-            // The process crashes during this change. Earlier operations are complete, and the crash mode `crash_mode` decides how much
-            // of this one survives.
+        let triggered_crash_mode = kernel.record_file_change(kind == ChangeKind::Structural);
+        if let Some(crash_mode) = triggered_crash_mode {
+            // The process crashes during this change. Earlier operations are complete, and the crash mode decides how much of
+            // this one survives. The process never sees its result.
             kernel.complete_disk_operations();
             let _ = operation(folder);
             // Messages that the process has already sent leave the host, but its destructors must send nothing.
@@ -182,6 +188,7 @@ impl Volume {
         match &result {
             Ok(()) => journal.record_detail(lane, description),
             Err(error) => {
+                // Count the error as an effect of the disk fault that has caused it, if there is one.
                 lock(&context.site.node_faults).attribute_write_failure(kernel.id);
                 journal.record_detail(lane, &format!("{description}: {error}"));
             }
@@ -199,10 +206,12 @@ pub(super) fn normalize_path(path: &Path) -> io::Result<String> {
     for component in path.components() {
         match component {
             Component::Normal(part) => {
-                let text = format!("{} is not UTF-8, which a simulated path must be", path.display());
+                let Some(name) = part.to_str() else {
+                    let message = format!("{} is not UTF-8, which a simulated path must be", path.display());
+                    return Err(io::Error::new(ErrorKind::InvalidFilename, message));
+                };
                 normalized.push('/');
-                normalized
-                    .push_str(part.to_str().ok_or_else(|| io::Error::new(ErrorKind::InvalidFilename, text))?);
+                normalized.push_str(name);
             }
             Component::ParentDir => {
                 if let Some(last_slash) = normalized.rfind('/') {
@@ -217,5 +226,5 @@ pub(super) fn normalize_path(path: &Path) -> io::Result<String> {
 
 /// Returns an error whose message includes a normalized path.
 pub(super) fn path_error(kind: ErrorKind, path: &str) -> io::Error {
-    io::Error::new(kind, format!("{}: {kind}", if path.is_empty() { "/" } else { path }))
+    io::Error::new(kind, format!("{}: {kind}", if path == ROOT_PATH { "/" } else { path }))
 }

@@ -1,7 +1,7 @@
 //! Type erasure for [`Application`], so that the pure world (the simulation without IO) is compiled only once.
 //!
-//! Each erased state machine and each erased client memory carries an `Rc` of its typed application. So no method needs a
-//! downcast, which would require `'static`.
+//! A client's *memory* is the state that it keeps between its calls. Each erased state machine and each erased memory carries an
+//! `Rc` of its typed application. So no method needs a downcast, which would require `'static`.
 
 use core::ops::{Deref, DerefMut};
 use std::rc::Rc;
@@ -104,8 +104,11 @@ impl<'a> Application for Erased<'a> {
 trait DynApplication<'a> {
     untyped_methods!(self);
     fn machine(&self) -> ErasedMachine<'a>;
+    /// Creates the state machine of a release of the application.
     fn machine_of(&self, release: u16) -> ErasedMachine<'a>;
+    /// Opens the state machine of a release, with its database on `disk`.
     fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<ErasedMachine<'a>>;
+    /// Creates the state machine of another application, as if an operator had deployed the wrong binary.
     fn impostor(&self) -> Option<ErasedMachine<'a>>;
     fn new_memory(&self) -> Box<dyn DynMemory<'a> + 'a>;
 }
@@ -187,9 +190,11 @@ impl<'a, A: Application + 'a> DynMachine<'a> for WithApp<A, A::Machine> {
     }
 }
 
-/// The [`Application::Memory`] of any application, with the methods that generate a call and handle its answer.
+/// The [`Application::Memory`] of any application.
 pub(crate) trait DynMemory<'a> {
+    /// Generates the client's next call, whose unique ID is `ticket`.
     fn call(&mut self, ticket: Ticket, rng: &mut Stream) -> Call;
+    /// Handles the answer to the client's last call.
     fn told(&mut self, call: &Call, answer: &[u8]);
     fn clone_boxed(&self) -> Box<dyn DynMemory<'a> + 'a>;
 }

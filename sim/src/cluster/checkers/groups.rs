@@ -5,7 +5,8 @@
 //! With at-most-once and exactly-once delivery, no record may be processed twice. A partition never has two owners.
 //!
 //! A group keeps its state in the key-value store. Each member has a key with its assigned partitions, and each partition has
-//! a key with its committed *position*, the offset from which the group continues.
+//! a key with its committed *position*, the offset from which the group continues. A member *finishes* records when it marks them
+//! as processed, and commits their position later.
 
 use core::ops::Range;
 use std::collections::BTreeSet;
@@ -36,7 +37,7 @@ pub enum GroupReport {
         member: String,
         /// Position after the records.
         position: RecordPosition,
-        /// Last index of the longest Raft log at that time.
+        /// Last index of the longest Raft log when the member finished the records.
         at: LogIndex,
     },
     /// The member has processed records with these values, or may have.
@@ -77,9 +78,15 @@ pub struct Groups {
     processed_records: SortedMap<PartitionId, SortedMap<Offset, ProcessedRecord>>,
     /// Values of the records that the group has processed, or may have.
     processed_values: BTreeSet<Bytes>,
-    /// The positions up to which members have marked records as processed, by member name and partition number. The inner key is
-    /// the last index of the Raft log at the time of the mark.
-    finished_positions: SortedMap<(String, u32), SortedMap<LogIndex, RecordPosition>>,
+    /// The positions up to which members have finished records. The inner key is the last index of the Raft log at that time.
+    finished_positions: SortedMap<Assignment, SortedMap<LogIndex, RecordPosition>>,
+}
+
+/// A member with one of its partitions.
+#[derive(Clone, Eq, Ord, PartialEq, PartialOrd)]
+struct Assignment {
+    member_name: String,
+    partition_number: u32,
 }
 
 #[derive(Default)]
@@ -101,11 +108,9 @@ impl Groups {
                 return self.check_processed(partition, offsets, guarantee, record_checker);
             }
             GroupReport::Finished { member, position, at: index } => {
-                let partition_number = position.partition().number;
-                self.finished_positions
-                    .entry((member, partition_number))
-                    .or_default()
-                    .insert(index, position);
+                let assignment =
+                    Assignment { member_name: member, partition_number: position.partition().number };
+                self.finished_positions.entry(assignment).or_default().insert(index, position);
             }
             GroupReport::ProcessedValues(values) => self.processed_values.extend(values),
             GroupReport::Configured { begins_at_end } => {
@@ -183,10 +188,9 @@ impl Groups {
                 let position_key = group_keys.position(*partition_number);
                 let Some(committed_position) = committed_positions.get(&position_key) else { continue };
                 // The partition IDs differ if the topic was deleted and created again.
-                if committed_position.partition() == finished_position.partition()
-                    && committed_position.offset() < finished_position.offset()
-                    && !record_checker.may_have_lost(finished_position.partition())
-                {
+                let is_commit_behind = committed_position.partition() == finished_position.partition()
+                    && committed_position.offset() < finished_position.offset();
+                if is_commit_behind && !record_checker.may_have_lost(finished_position.partition()) {
                     let description = format!(
                         "at index {index}, {} gives up {finished_position:?}, and has committed {committed_position:?}",
                         member.name
@@ -205,7 +209,8 @@ impl Groups {
         partition_number: u32,
         indexes: Range<LogIndex>,
     ) -> Option<&RecordPosition> {
-        let positions = self.finished_positions.get(&(member_name.to_owned(), partition_number))?;
+        let assignment = Assignment { member_name: member_name.to_owned(), partition_number };
+        let positions = self.finished_positions.get(&assignment)?;
         let (_, position) = positions.range(indexes).next_back()?;
         Some(position)
     }
@@ -223,12 +228,8 @@ impl Groups {
         let (topic, topic_record) = metadata.topic_named(FIRST_TOPIC)?;
         let mut partition_numbers = (0..).take(topic_record.partitions.len());
         partition_numbers.find_map(|number| {
-            self.describe_partition_backlog(
-                PartitionId { topic, number },
-                metadata,
-                running_nodes,
-                record_checker,
-            )
+            let id = PartitionId { topic, number };
+            self.describe_partition_backlog(id, metadata, running_nodes, record_checker)
         })
     }
 
@@ -257,7 +258,7 @@ impl Groups {
         }
         let empty = SortedMap::new();
         let processed_by_offset = self.processed_records.get(&id).unwrap_or(&empty);
-        // A group that begins at the end may skip the records before its first one, but only in partitions that had records then.
+        // A group that begins at the end may skip the start of a partition, unless that was empty when the group started.
         let was_empty_at_group_start =
             self.initial_partitions.get(&id.topic).is_some_and(|initial| !initial.contains(&id.number));
         let first_required = if self.begins_at_end && !was_empty_at_group_start {
@@ -306,7 +307,8 @@ pub fn check_owners(changes: &[Change<Entry>]) -> Verdict {
 
 /// Checks that only members commit positions (KIP-447).
 ///
-/// `transaction_sessions` has the session ID of each transaction that was sent in a session, by the index of the transaction.
+/// `transaction_sessions` maps the log index of each transaction that was sent in a session to the ID of that session. The ID is
+/// the log index at which the session was opened.
 pub fn check_commits(
     changes: &[Change<Entry>],
     transaction_sessions: &SortedMap<LogIndex, LogIndex>,

@@ -1,4 +1,6 @@
 //! The database in which a state machine keeps its state on disk, and the offline commands that open it.
+//!
+//! [`Application::machine_on`] opens a state machine on a device, and [`StateMachine::stored`] returns its database, if it has one.
 
 use rivven_cluster::driver::Owner;
 use rivven_cluster::driver::backup::{BackupError, verify_database};
@@ -17,7 +19,6 @@ use crate::cluster::storage::offline::{OfflineBackup, SurvivorState, power_loss_
 pub(super) fn has_state_on_disk(app: &impl Application) -> bool {
     // Releases are numbered from 1, so their count is the number of the latest.
     let latest_release = app.releases();
-    // `stored` returns the database of a state machine, if it has one.
     app.machine_on(latest_release, Device::default()).is_ok_and(|machine| machine.stored().is_some())
 }
 
@@ -26,28 +27,30 @@ impl DatabaseDisk {
     pub(super) fn open<A: Application>(&mut self, app: &A, release: u16) -> Result<A::Machine, String> {
         self.forget_ended_faults();
         let is_new = self.image().is_empty();
-        let machine = app.machine_on(release, self.device.attach()).map_err(|error| error.to_string());
+        let process_device = self.device.attach();
+        let open_result = app.machine_on(release, process_device).map_err(|error| error.to_string());
         // `machine_on` resets the capacity of the device, so add the operator's extra space again.
         if let Some(capacity) = self.enlarged_capacity {
             self.device.set_capacity(capacity);
         }
         self.highest_release_opened = self.highest_release_opened.max(release);
-        if machine.as_ref().is_ok_and(|machine| machine.stored().is_some()) {
+        if open_result.as_ref().is_ok_and(|machine| machine.stored().is_some()) {
             self.has_database = true;
         }
         self.settle();
         // Discard a database that was only partly created.
-        if machine.is_err() && is_new {
+        if open_result.is_err() && is_new {
             self.replace(DatabaseImage::default());
         }
-        machine
+        open_result
     }
 
-    /// Resets `may_fail` to whether a fault is active now. Faults that have ended explain no error of a new process.
+    /// Lets only the faults that are active now excuse an error of the database. Those that have ended cannot affect a new process.
     pub(super) fn forget_ended_faults(&mut self) {
         let block_faults = self.device.disk_faults();
         let file_faults = self.device.files().disk_faults();
-        self.may_fail = block_faults.or(file_faults).causes_errors();
+        let active_faults = block_faults.or(file_faults);
+        self.may_fail = active_faults.causes_errors();
     }
 
     /// Completes all writes and syncs. Call this before a node learns that any of them has returned.
@@ -68,7 +71,9 @@ impl DatabaseDisk {
         self.device.set_disk_faults(DiskFaults { misdirects_by: None, ..faults });
     }
 
-    /// Records that the node has restored a snapshot into `database`. A restore syncs the state, unless the database fails.
+    /// Records that the node has restored a snapshot into `database`, which syncs the state.
+    ///
+    /// The database must have a complete state from now on, if it has not failed and has space for a copy during the next restore.
     pub(super) fn on_restored(&mut self, database: &Stored) {
         self.settle();
         self.must_have_state |= database.can_keep_state();
@@ -104,6 +109,7 @@ impl NodeDisk {
         let mut machine = self.database.open(app, release).map_err(DatabaseError::Failed)?;
         let result = command(self, &mut machine);
         self.database.settle();
+        // All unsynced writes are lost.
         self.database.cut(CrashMode::Lost, &mut power_loss_rng());
         match result {
             // A binary that was rolled back refuses the data of a later release. The operator then tries the next release.
@@ -163,20 +169,21 @@ impl NodeDisk {
             return Ok(None);
         }
         let Durable { snapshot, entries, .. } = &survivor.durable;
-        let last_position = match entries.last() {
-            Some(entry) => entry.at,
+        let last_log_position = match entries.last() {
+            Some(last_entry) => last_entry.at,
             None => snapshot.as_ref().map(|snapshot| snapshot.at).unwrap_or_default(),
         };
         self.run_offline_command(binary, |_, machine| {
             verify_database(&survivor.durable, machine)?;
             let differs_from_log =
-                machine.stored().is_some_and(|stored| !stored.follows_log(last_position.index));
+                machine.stored().is_some_and(|database| !database.follows_log(last_log_position.index));
             Ok(if differs_from_log { Contents::of(machine) } else { None })
         })
     }
 
     /// Checks whether a command has failed only because the node has not received its first state yet.
     fn is_excused_by_missing_state<T>(&self, result: &Result<T, BackupError>) -> bool {
+        // `Gap` means that the database does not match the log.
         let lacks_state = matches!(result, Err(BackupError::Database(DatabaseError::Gap(_))));
         lacks_state && !self.database.must_have_state
     }

@@ -1,4 +1,6 @@
 //! The writes of a node, and what its store and the other replicas must therefore hold.
+//!
+//! A *batch* is a record batch. A *write* ([`WriteBatch`]) is what the store changes atomically, and may append several batches.
 
 use bytes::Bytes;
 use rivven_cluster::driver::{Storage, StorageError};
@@ -16,13 +18,17 @@ use rivven_cluster::time::WallSeconds;
 use crate::cluster::storage::resumed::has_same_extents;
 use crate::cluster::storage::suite::{Step, StoreModel, perform_step};
 
-/// A partition that the random operations never change, so that its batches grow old.
+/// A partition that the random operations never change, because they use another topic. So its batches grow old.
 pub(super) const QUIET_PARTITION: PartitionId = PartitionId { topic: TopicId::new(8), number: 0 };
 
 /// Size of the application state in a snapshot whose content does not matter.
 pub(super) const EMPTY_STATE_BYTES: usize = 0;
 /// Distance from the last snapshot to an installed one. It exceeds the number of log entries in between.
 const SNAPSHOT_INDEX_JUMP: u64 = 1000;
+/// Arbitrary byte that fills the application state of a snapshot.
+const FILLER_BYTE: u8 = 7;
+/// Arbitrary timestamp of the batches in the quiet partition.
+const BATCH_TIMESTAMP: WallSeconds = WallSeconds(1);
 
 /// Record batches with their partitions, in the order of the partitions and offsets.
 pub(super) type Batches = Vec<(PartitionId, Batch)>;
@@ -35,6 +41,7 @@ pub(super) struct Appends {
     pub(super) bytes_each: usize,
 }
 
+/// What a node has written to its store.
 #[derive(Clone)]
 pub(super) struct History {
     /// Generates the writes, and models the state that they lead to.
@@ -73,7 +80,7 @@ impl History {
         store: &mut impl Storage,
         mut write_batch: WriteBatch,
     ) -> Result<(), StorageError> {
-        // The changes of high watermarks are dropped, because the model also lowers them, which a node never does.
+        // `Committed` sets a high watermark. These changes are dropped, because the model also lowers one, which a node never does.
         write_batch.logs.retain(|change| !matches!(change.what, What::Committed(_)));
         for change in &mut write_batch.logs {
             if let What::Append(appended) = &mut change.what {
@@ -107,13 +114,13 @@ impl History {
                 epoch: self.epoch,
                 count: 1,
                 stamp: None,
-                time: WallSeconds(1),
+                time: BATCH_TIMESTAMP,
                 records,
             };
             Change { partition: QUIET_PARTITION, what: What::Append(batch) }
         };
-        let logs = (0..count).map(append_change).collect();
-        self.write(store, WriteBatch { logs, ..WriteBatch::default() })
+        let changes = (0..count).map(append_change).collect();
+        self.write(store, WriteBatch { logs: changes, ..WriteBatch::default() })
     }
 
     /// Installs a valid snapshot beyond all entries, with `state_bytes` of application state.
@@ -130,7 +137,8 @@ impl History {
             index: LogIndex::new(previous_snapshot.at.index.value() + SNAPSHOT_INDEX_JUMP),
             term: hard_state.term,
         };
-        let application_state = Bytes::from(vec![7; state_bytes]);
+        let application_state = Bytes::from(vec![FILLER_BYTE; state_bytes]);
+        // The state of a snapshot is that of the cluster, followed by that of the application.
         let state = ClusterState::default().snapshot(&application_state);
         let snapshot = Some(Snapshot { at: position, state, ..previous_snapshot });
         let hard_state = Some(HardState { commit: position.index, ..*hard_state });
@@ -161,7 +169,7 @@ impl History {
         for (partition, log) in self.model.records.iter() {
             let has_live_records = log.start() < log.end();
             if has_live_records {
-                let batches = log.batches().map(|header| header.batch(header.records.clone()));
+                let batches = log.batches().map(|stored| stored.batch(stored.records.clone()));
                 live_batches.extend(batches.map(|batch| (partition, batch)));
             }
         }
@@ -170,7 +178,8 @@ impl History {
 
     /// Returns the batches in `from..until` as their leader wrote them, even if this node has truncated one in the middle.
     pub(super) fn original_batches(&self, partition: PartitionId, from: Offset, until: Offset) -> Vec<Batch> {
-        let stored_batches = self.model.records.read(&Read { partition, from, until, bytes: usize::MAX });
+        let unlimited_read = Read { partition, from, until, bytes: usize::MAX };
+        let stored_batches = self.model.records.read(&unlimited_read);
         stored_batches
             .iter()
             .map(|batch| self.appended_batches[&(partition, batch.epoch, batch.first)].clone())
@@ -180,6 +189,7 @@ impl History {
     /// Checks that each live batch was found or reported as lost, and that nothing else was found.
     pub(super) fn check_batches(&self, read_batches: &Batches) {
         let live_batches = self.live_batches();
+        // A store reports lost records as a *gap*: a batch with their offsets, but without content.
         let (gaps, found_batches): (Vec<_>, Vec<_>) =
             read_batches.iter().partition(|(_, batch)| is_gap(batch));
         // A batch is lost if its last record is in a gap.

@@ -25,9 +25,11 @@ use crate::kit::runtime::choice::pick;
 pub(super) const SEGMENT_BYTES: u64 = 64 * 1024;
 /// Size of a disk that no run fills, in segments.
 const LARGE_DISK_SEGMENTS: u64 = 1000;
-/// Time that a message, a task of a store or a job takes.
+/// Time that a message, a task of a store or a background job takes.
 const LATENCY: Duration = Duration::from_millis(5);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
+/// Time for which an operator waits for a reply.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time after which the controller moves the replicas of a fenced node to other nodes.
 pub(super) const REPLACE_AFTER: Duration = Duration::from_secs(4);
 
@@ -60,7 +62,7 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn new(mut rng: Stream, verbose: bool) -> Cluster {
-        let rack_count = *pick(&mut rng, &[0, 2, 3, 3]);
+        let rack_count = *pick(&mut rng, &[None, Some(2), Some(3), Some(3)]);
         let node_count = rng.between(3, 7);
         let mut hosts = SortedMap::new();
         for node_number in 1..=node_count {
@@ -73,7 +75,7 @@ impl Cluster {
             let capacity_bytes = segment_count * SEGMENT_BYTES;
             let folder = SimFolder::default();
             folder.limit_free_space(Some(capacity_bytes));
-            let rack = if rack_count == 0 { None } else { Some(format!("rack{}", node_number % rack_count)) };
+            let rack = rack_count.map(|count: u64| format!("rack{}", node_number % count));
             if verbose {
                 println!("node {node_number} is in {rack:?}, and has room for {segment_count} segments");
             }
@@ -117,6 +119,7 @@ impl Cluster {
         let owner = Owner { cluster: "sim".parse().expect("a valid name"), node };
         // No client forges log records here, so the salt of the store's checksums need not be random.
         let salt = node.value();
+        // This opens the store that the previous process has left, with a custom segment size.
         let store =
             SegmentStorage::resume_sized(host.folder.attach(), &owner, salt, SEGMENT_BYTES, |_progress| {})
                 .expect("a sound disk");
@@ -147,7 +150,7 @@ impl Cluster {
         let input = self.processes.register_request(node, Caller::Operator, request);
         let request_id = self.processes.last_request_id;
         self.handle_and_drain(node, input);
-        self.run_until(Duration::from_secs(2), |cluster| cluster.replies.contains_key(&request_id));
+        self.run_until(REPLY_TIMEOUT, |cluster| cluster.replies.contains_key(&request_id));
         self.replies.remove(&request_id)
     }
 
@@ -161,7 +164,8 @@ impl Cluster {
         // The nodes bootstrap the cluster at once.
         config.limits.founding_delay = Duration::ZERO;
         config.limits.snapshot_bytes = 4 * SEGMENT_BYTES;
-        // The controller's timeouts are short, so that a run sees it fence nodes and cancel stuck moves.
+        // The controller's timeouts are short, so that a run sees it fence silent nodes (`silence_max`) and cancel stuck moves
+        // (`plan_patience`).
         let settings = Settings {
             beat_interval: HEARTBEAT_INTERVAL,
             fence_delay: HEARTBEAT_INTERVAL * 3,
@@ -176,7 +180,8 @@ impl Cluster {
             Partitioning { rack: self.hosts[&node].rack.clone(), settings, ..Partitioning::default() };
         let replication = &mut partitioning.replicas;
         replication.replica.lag_max = Duration::from_secs(1);
-        // Without a cache of recent records and with small fetch responses, a new replica needs many reads to catch up.
+        // Without a cache of recent records (the *tail*) and with small fetch responses, a new replica needs many reads to
+        // catch up.
         replication.tail_bytes = 0;
         replication.answer_bytes = 4096;
         config.partitioning = Some(partitioning);
@@ -236,6 +241,7 @@ impl Driver for Cluster {
         input
     }
 
+    /// Reports to the checker whether the node's disk is full, after the node has handled its inputs.
     fn end_turn(&mut self, node: NodeId, _input_count: u32) {
         let is_disk_full = self.processes.node(node).accepts_only_deletions();
         let has_changed = self.checker.observe_disk(node, is_disk_full);

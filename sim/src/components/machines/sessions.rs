@@ -1,4 +1,6 @@
 //! The rules of a session: it serves its owner while it lives, and applies each command at most once.
+//!
+//! A caller is *restricted* if the access policy limits it to what it was granted.
 
 use core::time::Duration;
 
@@ -58,7 +60,7 @@ impl Session {
     ) {
         let Ticket { number: sequence, oldest: acknowledged_below, .. } = request.ticket;
         self.acknowledged_below = self.acknowledged_below.max(acknowledged_below);
-        let Applied::Answered { answer, is_new, .. } = applied else {
+        let Applied::Answered { answer, is_new: is_newly_applied, .. } = applied else {
             self.check_refusal(now, request);
             return;
         };
@@ -73,13 +75,13 @@ impl Session {
             assert_eq!(first_caller, caller, "restricted clients share a session");
         }
         self.next_sequence = self.next_sequence.max(sequence + 1);
-        if *is_new {
+        if *is_newly_applied {
             let previous_answer = self.answers.insert(sequence, answer.clone());
             assert!(previous_answer.is_none(), "{request:?} was applied twice");
             return;
         }
         assert!(self.answers.get(&sequence) == Some(answer), "{request:?} got another answer than before");
-        // The session still had this answer, so it also retains all later ones.
+        // This is a retry. The session still had its answer, so it also retains all later ones.
         self.check_retention_limits(sequence);
         marks.add(Mark::Retried, 1);
     }
@@ -91,9 +93,10 @@ impl Session {
             return;
         }
         // A session retains at least its last answer, until the client acknowledges it.
-        let last_sequence = self.next_sequence.saturating_sub(1);
+        let highest_used_sequence = self.next_sequence.saturating_sub(1);
         let sequence = request.ticket.number;
-        let may_have_discarded_answer = sequence < last_sequence || sequence < self.acknowledged_below;
+        let may_have_discarded_answer =
+            sequence < highest_used_sequence || sequence < self.acknowledged_below;
         assert!(may_have_discarded_answer || self.may_be_evicted, "{request:?} was refused");
         // A retry whose answer was discarded still renews the session.
         self.expires_at = now.after(self.lifetime);
@@ -118,7 +121,7 @@ impl Session {
     fn check_retention_limits(&self, first_sequence: u64) {
         let answer_sizes: Vec<usize> =
             self.answers.range(first_sequence..).map(|(_, answer)| answer.len()).collect();
-        // This run may have lowered the limit with a knob.
+        // The limit is `ANSWERS_MAX`, unless this run has lowered it with a knob.
         let answer_count_max = Knob::SessionAnswers.or(ANSWERS_MAX);
         assert!(answer_sizes.len() <= answer_count_max, "too many answers are retained");
         // A single answer is retained whatever its size.

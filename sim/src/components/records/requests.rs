@@ -23,6 +23,7 @@ const OPAQUE_FORMAT: u8 = 1;
 /// Length of the checksum with which encoded records begin.
 const CHECKSUM_BYTES: usize = 8;
 
+/// The encoded records of one batch, with their number.
 pub(super) struct EncodedRecords {
     pub(super) count: u32,
     pub(super) records: Bytes,
@@ -38,7 +39,8 @@ impl World {
         let is_in_sequence = self.is_in_sequence(&produce);
         let log_end_before = self.log.end;
         let error = self.send_request(PartitionRequest::Produce(produce));
-        if let Some(batch) = self.log.batch_at(log_end_before) {
+        let appended_batch = self.log.batch_at(log_end_before);
+        if let Some(batch) = appended_batch {
             assert_eq!(error, None, "a rejected batch was appended");
             assert!(is_in_sequence, "{batch:?} is out of sequence");
             let WallSeconds(timestamp) = batch.time;
@@ -76,7 +78,7 @@ impl World {
         if self.rng.chance(1, 8) {
             produce.records = OpaqueBatch::new(OPAQUE_FORMAT, count, produce.records).encode();
         }
-        // Three requests in twenty get a defect.
+        // One request in twenty gets each defect: a wrong record count, a wrong checksum, or truncated records.
         match self.rng.below(20) {
             0 => produce.count = self.pick(&[0, count - 1, count + 1, u32::MAX]),
             1 => produce.records = self.flip_bit(&produce.records),
@@ -95,6 +97,7 @@ impl World {
     /// Validates a batch with the decoders of consumers, which the node does not use.
     fn is_valid_produce(&self, produce: &Produce) -> bool {
         let is_readable = match OpaqueBatch::decode(&produce.records) {
+            // Only a cluster that has an ID accepts opaque batches.
             Ok(Some(batch)) => self.has_cluster_id && batch.count == produce.count,
             // Any other batch must consist of plain records in their canonical encoding.
             Ok(None) | Err(_) => records::decode(&produce.records, produce.count)
@@ -120,7 +123,9 @@ impl World {
     pub(super) fn random_stamp(&mut self) -> Option<Stamp> {
         let producer = ProducerId::new(self.rng.below(3));
         let next_sequence = self.log.next_sequences.get(&producer).copied().unwrap_or_default();
-        let sequence = next_sequence.saturating_add_signed(self.pick(&[-2, -1, 0, 0, 0, 1]));
+        // A negative error makes the batch a retry, and a positive one leaves a gap.
+        let sequence_error = self.pick(&[-2, -1, 0, 0, 0, 1]);
+        let sequence = next_sequence.saturating_add_signed(sequence_error);
         self.rng.chance(1, 2).then_some(Stamp { producer, sequence })
     }
 
@@ -131,6 +136,7 @@ impl World {
         let position = below(&mut self.rng, intact.len());
         bytes[position] ^= bit_mask;
         let damaged = Bytes::from(bytes);
+        // The checksum is verified first, so the record count does not matter.
         let any_record_count = 1;
         assert_eq!(
             records::decode(&damaged, any_record_count),
@@ -145,6 +151,7 @@ impl World {
     pub(super) fn consume(&mut self) {
         let consume = Consume {
             from: self.random_offset_near_log(),
+            // Size limit of the response.
             bytes: self.pick(&[0, 100, u32::MAX]),
             wait: self.pick(&[Duration::ZERO, REQUEST_TIMEOUT, Duration::MAX]),
             // Whether a follower may serve the read.
@@ -163,6 +170,7 @@ impl World {
             .count()
     }
 
+    /// Checks that a request was rejected as busy if and only if that is expected.
     fn check_backpressure(&mut self, expects_busy: bool, error: Option<&PartitionRequestError>) {
         assert_eq!(
             error == Some(&PartitionRequestError::Busy),
@@ -199,7 +207,8 @@ impl World {
             self.advance_seconds(1);
         }
         for producer in 0..producer_count {
-            let is_among_latest = producer_count - producer <= PRODUCERS_MAX;
+            let later_producer_count = producer_count - producer - 1;
+            let is_among_latest = later_producer_count < PRODUCERS_MAX;
             assert_eq!(
                 self.replicas.remembers(self.partition, first_stamp_of(producer)),
                 is_among_latest,

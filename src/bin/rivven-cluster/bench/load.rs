@@ -105,7 +105,7 @@ impl StatsCollector {
         Ok(answered_at)
     }
 
-    /// Returns the sums, once all callers have ended.
+    /// Returns the statistics, once all callers have ended.
     fn finish(self) -> Result<RunStats, Failure> {
         let stats_mutex =
             Arc::into_inner(self.stats).ok_or_else(|| Failure("a caller has not ended".to_owned()))?;
@@ -247,13 +247,14 @@ fn topic_name(workload: Workload) -> String {
 /// Waits until all callers have ended, or one has failed.
 async fn join_callers(mut callers: JoinSet<Result<(), Failure>>) -> Result<(), Failure> {
     while let Some(joined) = callers.join_next().await {
+        // `joined` is an error if the caller has panicked.
         let caller_result = joined?;
         caller_result?;
     }
     Ok(())
 }
 
-/// Runs one caller, which writes or reads random keys.
+/// Runs one caller, which writes or reads random keys until the pacer ends the run.
 async fn run_key_caller(
     client: Client,
     workload: Workload,
@@ -312,7 +313,8 @@ async fn run_consumer(
         let mut remaining_records = (RECORD_COUNT - partition).div_ceil(partition_count);
         let mut sent_at = Instant::now();
         while remaining_records > 0 {
-            if pacer.wait_to_send(Instant::now()).await?.is_none() {
+            let is_run_over = pacer.wait_to_send(Instant::now()).await?.is_none();
+            if is_run_over {
                 return Ok(());
             }
             match consumer.next().await {

@@ -1,4 +1,7 @@
-//! (Ours) The responses that producers and consumers receive, compared with the committed records.
+//! (Ours, not from a paper) The responses that producers and consumers receive, compared with the committed records.
+//!
+//! The committed records of a partition are its *baseline*, which an unclean election replaces by the records of its winner. A
+//! response is *unconfirmed* while no leader is known to have committed its records.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +48,7 @@ impl Records {
         self.leader_epochs.get(&(node, id)).copied()
     }
 
-    /// Checks that the end which `node` reports covers all that earlier leaders have committed (KIP-207).
+    /// Checks that the end offset which `node` reports covers all that earlier leaders have committed (KIP-207).
     ///
     /// A response can be delayed until the node leads in a later epoch, so `request_epoch` takes precedence over the current epoch.
     pub fn check_end(
@@ -58,8 +61,8 @@ impl Records {
         let Some(current_epoch) = self.leader_epochs.get(&(node, id)) else { return Ok(()) };
         let Some(committed) = self.committed.get(&id) else { return Ok(()) };
         let epoch = request_epoch.unwrap_or(*current_epoch);
-        if let Some((first_offset, _)) =
-            committed.batches.range(end..).find(|(_, batch)| batch.commit_epoch < epoch)
+        let omitted_batch = committed.batches.range(end..).find(|(_, batch)| batch.commit_epoch < epoch);
+        if let Some((first_offset, _)) = omitted_batch
             && !self.has_unknown_baseline(id)
         {
             return violation(format!(
@@ -78,6 +81,7 @@ impl Records {
             let deletable_before = self.deletable_before.entry(partition).or_default();
             *deletable_before = before.max(*deletable_before);
         } else if self.check_response(UNKNOWN_NODE, &response).is_err() {
+            // The commit of its records may not have been observed yet.
             self.unconfirmed_responses.push(response);
         }
     }
@@ -97,9 +101,8 @@ impl Records {
                 continue;
             }
             // After an unclean election, a replica has no checked state until it is in sync again.
-            let has_missed_unclean_election =
-                self.baseline_epochs.contains_key(&id) && !self.checked_states.contains_key(&(node, id));
-            if has_missed_unclean_election {
+            let had_unclean_election = self.baseline_epochs.contains_key(&id);
+            if had_unclean_election && !self.checked_states.contains_key(&(node, id)) {
                 continue;
             }
             if replicas.replica(id).is_none() {
@@ -134,10 +137,9 @@ impl Records {
             }
             let Some(partition) = metadata.partition(id) else { continue };
             let Err(mismatch) = self.check_response(UNKNOWN_NODE, &response) else { continue };
-            let may_predate_unclean_election = self
-                .baseline_epochs
-                .get(&id)
-                .is_some_and(|epoch| self.end_if_written_before(id, &response, *epoch).is_some());
+            let may_predate_unclean_election = self.baseline_epochs.get(&id).is_some_and(|election_epoch| {
+                self.end_if_written_before(id, &response, *election_epoch).is_some()
+            });
             if may_predate_unclean_election {
                 continue;
             }
@@ -163,8 +165,8 @@ impl Records {
         !partition.in_sync.iter().chain(&partition.eligible).any(lacks_records)
     }
 
-    /// Returns the offset after the records of a response, if they were written in a leader epoch before `epoch_bound`. Of an
-    /// acknowledged batch, only the first record counts.
+    /// Returns the offset after the records of a response, if they were written in a leader epoch before `epoch_bound`. An
+    /// acknowledgment has no record count, so only its first record is considered.
     fn end_if_written_before(
         &self,
         id: PartitionId,
@@ -219,7 +221,7 @@ impl Records {
         let deleted_before = self.deleted_before(id);
         let committed = self.committed.entry(id).or_default();
         match response {
-            // `check_unwritten` and `check_end` cover the first two, and the third claims nothing.
+            // `Unwritten` and `End` have checks of their own, and `MayDelete` claims nothing.
             ClientResponse::Unwritten(_) | ClientResponse::End { .. } | ClientResponse::MayDelete { .. } => {
                 Ok(())
             }
@@ -240,8 +242,10 @@ impl Records {
             ClientResponse::Skipped {
                 offset: sought_offset, time: sought_time, found: found_offset, ..
             } => {
-                // The search is right if the sought record is deleted, and the remaining records before the result have earlier
-                // timestamps. They can, if the sought timestamp came from a fast clock.
+                // A search for the timestamp of the record at `sought_offset` has found a later offset. That is right if the
+                // record is deleted, and the remaining records before `found_offset` have earlier timestamps, which happens if
+                // `sought_time` came from a fast clock.
+                // The range is empty if `found_offset` is deleted, too.
                 let skipped_offsets = deleted_before.min(*found_offset)..*found_offset;
                 let mut skipped_timestamps = committed.timestamps.range(skipped_offsets);
                 if *sought_offset < deleted_before
@@ -281,7 +285,8 @@ impl Records {
     /// Checks that the batches that a consumer has read are the committed ones.
     fn check_batches_committed(&self, id: PartitionId, batches: &[Batch]) -> Verdict {
         for batch in batches {
-            let committed_batch = self.committed.get(&id).and_then(|log| log.batches.get(&batch.first));
+            let committed_batch =
+                self.committed.get(&id).and_then(|baseline| baseline.batches.get(&batch.first));
             let read_meta = BatchMeta { epoch: batch.epoch, count: batch.count, stamp: batch.stamp };
             let has_committed_meta = committed_batch.is_some_and(|committed| committed.meta == read_meta);
             let written_records = self.written_records.get(&(id, batch.first, batch.epoch));

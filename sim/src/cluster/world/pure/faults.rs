@@ -1,6 +1,9 @@
 //! Starts and ends the faults of the plan, and applies their effects to the nodes of the pure world.
 //!
 //! `node` is the number of a host. It differs from the node ID, which the roster has, once a new node has joined on that host.
+//!
+//! A [`Window`] is a fault with its start and end in milliseconds, whereas the world's clock counts nanoseconds. `self.effects`
+//! counts how often each fault has had an effect, such as pausing a process that was running.
 
 use super::armed_fault::ArmedFault;
 use super::event::Event;
@@ -38,8 +41,9 @@ impl<A: Application> World<A> {
     /// Starts or ends a fault of the plan.
     pub(super) fn toggle_fault(&mut self, fault_index: usize, is_start: bool) {
         let window = self.scenario.faults[fault_index].clone();
-        if !is_start && self.now != window.ends * MILLISECOND {
-            // The fault was cut short, and `window.ends` moved. This event is left over from its original end.
+        // A fault that was cut short has an earlier `window.ends`, but the event for its original end is still queued.
+        let is_stale_end = !is_start && self.now != window.ends * MILLISECOND;
+        if is_stale_end {
             return;
         }
         let record = Record::Fault { id: window.id, fault: &window.fault, begins: is_start };
@@ -92,6 +96,7 @@ impl<A: Application> World<A> {
                 self.host(*node).clock.jump(now, jump_millis * MILLISECOND);
                 if let Some(process_number) = self.host(*node).process_number() {
                     self.effects.record(window.id, FaultKind::ClockJump);
+                    // The jump may have made timers due.
                     self.dispatch(Event::Timer { node: *node, process_number });
                 }
             }
@@ -111,18 +116,16 @@ impl<A: Application> World<A> {
                     .change_faults(|faults| window.fault.set_disk_fault(faults, is_on, seed));
             }
             Fault::Misdirection { node } => {
-                let shift_blocks = self.choices.draw_below(
-                    Draw::Fault,
-                    fault_stream_key(window.id),
-                    MISDIRECTION_BLOCKS_MAX,
-                ) + 1;
+                let stream_key = fault_stream_key(window.id);
+                let shift_blocks =
+                    1 + self.choices.draw_below(Draw::Fault, stream_key, MISDIRECTION_BLOCKS_MAX);
                 self.host(*node).disk.change_faults(|faults| faults.misdirects_by = Some(shift_blocks));
             }
             Fault::Ailment { node, what: failure } => self.begin_gray_failure(fault_index, *node, *failure),
             // A targeted fault waits for a certain step of the nodes (see `targeted_faults`).
             Fault::Strike { .. } => self.armed_faults.push(ArmedFault { fault_index, steps_passed: 0 }),
             Fault::Forgery { .. } => self.queue.push(now, Event::Forge { fault_index }),
-            // The rest are operations on the whole cluster, or need no action here.
+            // The rest are procedures of an operator, such as a restore, or need no action here.
             _ => self.begin_operation(fault_index, &window.fault),
         }
     }
@@ -142,6 +145,7 @@ impl<A: Application> World<A> {
         self.checkers.on_disk_wiped(node);
     }
 
+    /// Leaves a node with less than two segments of free space.
     fn limit_disk_space(&mut self, node: u64, window: &Window) {
         let free_bytes = self.choices.draw_below(Draw::Fault, window.id, 2 * SEGMENT_BYTES);
         self.host(node).disk.limit_free_space(Some(free_bytes));
@@ -231,8 +235,10 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Restarts a node with the binary of another application, the impostor. The node must already have the rules, which
-    /// name the right application, or it could not detect the wrong one.
+    /// Restarts a node with the binary of another application, the impostor.
+    ///
+    /// The node can detect the impostor only if its log has recorded the *rules*: the name and version of the right state machine.
+    /// Otherwise the fault is skipped, and counted as an exemption.
     fn restart_with_wrong_program(&mut self, node: u64) {
         let has_rules =
             self.host(node).node().is_some_and(|running_node| running_node.rules_in_force().is_some());
@@ -267,7 +273,7 @@ impl<A: Application> World<A> {
         let crash_mode = window.fault.power_loss_mode();
         self.host(node).is_kept_down = true;
         let interrupted_write = self.end_process(node, crash_mode);
-        // The fault counts only if it has lost data in its own way: for example, if `torn-writes` has torn a write.
+        // The fault counts only if the loss is typical of its crash mode: for example, if `torn-writes` has torn a write.
         if let InterruptedWrite::Lost { is_typical: true } = interrupted_write {
             self.effects.record(window.id, window.fault.kind());
         }
