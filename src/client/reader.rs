@@ -389,13 +389,13 @@ impl Reader {
         if let Validation::Bisecting { high, .. } = self.validation {
             return self.bisect(position, epoch, log_start_offset.value()..=high);
         }
-        let read_until = position.offset();
+        let position_offset = position.offset();
         let log_start_position = RecordPosition::starting_at(position.partition(), log_start_offset, epoch);
-        let is_unread_record_deleted = read_until < log_start_offset;
+        let is_unread_record_deleted = position_offset < log_start_offset;
         // A reader that starts at the earliest record, and has returned none yet, accepts any start of the log.
         if is_unread_record_deleted && self.start != Some(StartAt::Earliest) {
             return ReaderStep::Stopped(
-                Discontinuity::Deleted { had: read_until, start: log_start_offset },
+                Discontinuity::Deleted { had: position_offset, start: log_start_offset },
                 Reader::resume(log_start_position),
             );
         }
@@ -418,17 +418,17 @@ impl Reader {
             return ReaderStep::Again;
         }
         self.validation = Validation::Unvalidated;
-        let read_until = position.offset();
+        let position_offset = position.offset();
         let divergence_position = position.before(Offset::new(high));
         if divergence_position.has_no_epochs() {
             // The position's epochs do not reach back this far, so earlier records may differ, too.
             return ReaderStep::Stopped(
-                Discontinuity::Differs { had: read_until, from: None },
+                Discontinuity::Differs { had: position_offset, from: None },
                 Reader::new(StartAt::Earliest),
             );
         }
         ReaderStep::Stopped(
-            Discontinuity::Differs { had: read_until, from: Some(divergence_position.offset()) },
+            Discontinuity::Differs { had: position_offset, from: Some(divergence_position.offset()) },
             Reader::resume(divergence_position),
         )
     }

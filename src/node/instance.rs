@@ -49,12 +49,12 @@ pub struct Node<S> {
 }
 
 impl<S> Node<S> {
-    pub(super) fn from_context_and_state(cx: Context, state: State, state_machine: S) -> Node<S> {
+    pub(super) fn from_context_and_state(cx: Context, parts: State, state_machine: S) -> Node<S> {
         let state_machine_host = Host::new(TypedSlot::new(state_machine));
         Node {
             core: CoreWith {
                 cx,
-                state,
+                state: parts,
                 halted: None,
                 first_election_timeout: None,
                 host: state_machine_host,
@@ -98,9 +98,9 @@ impl<S: StateMachine> Node<S> {
         state_machine: S,
         now: Instant,
     ) -> Result<Node<S>, StartError> {
-        let (cx, state) =
+        let (cx, parts) =
             route::start::build_parts(options.founding, config, seed, &durable, &state_machine, now)?;
-        let mut node = Node::from_context_and_state(cx, state, state_machine);
+        let mut node = Node::from_context_and_state(cx, parts, state_machine);
         node.core_mut().recover(durable)?;
         node.core_mut().apply_options(options);
         Ok(node)

@@ -123,14 +123,14 @@ impl Supervisor {
         });
     }
 
-    /// Runs the process for a millisecond. `has_fault` is whether a fault is active on any host.
-    pub(super) fn step(&mut self, now: u64, has_fault: bool) {
+    /// Runs the process for a millisecond. `is_any_fault_active` is whether a fault is active on any host.
+    pub(super) fn step(&mut self, now: u64, is_any_fault_active: bool) {
         let Some(running) = &mut self.running_process else { return };
         running.is_paused = false;
         if let Some(elapsed_ms) = &mut running.ms_since_sigterm {
             *elapsed_ms += 1;
         }
-        if has_fault {
+        if is_any_fault_active {
             running.age_at_first_fault_ms.get_or_insert(running.age_ms);
         }
         running.age_ms += 1;
@@ -205,11 +205,11 @@ impl Supervisor {
     /// Ends the process at once, or during a change of a file before the time `due_at`.
     ///
     /// A host that has no process can still lose its unsynced writes.
-    pub(super) fn crash(&mut self, window: &Window, crash_mode: CrashMode, due_at: u64) {
+    pub(super) fn crash(&mut self, fault_window: &Window, crash_mode: CrashMode, due_at: u64) {
         // An earlier crash that is still pending happens first.
         self.complete_crash();
-        self.pending_crash = Some(PendingCrash { window: window.clone(), crash_mode, due_at });
-        let mut rng = self.context.site.seed.stream("crash", window.id);
+        self.pending_crash = Some(PendingCrash { window: fault_window.clone(), crash_mode, due_at });
+        let mut rng = self.context.site.seed.stream("crash", fault_window.id);
         let can_postpone =
             self.is_running() && self.kernel.has_changed_files() && self.journal.now() < due_at;
         if can_postpone && rng.chance(3, 4) {
@@ -227,21 +227,23 @@ impl Supervisor {
         }
     }
 
-    /// Carries out the pending crash if it is due at `now`, or regardless of its time if `is_forced`.
-    pub(super) fn complete_crash_if_due(&mut self, now: u64, is_forced: bool) {
-        if self.pending_crash.as_ref().is_some_and(|crash| is_forced || crash.due_at <= now) {
+    /// Carries out the pending crash if it is due at `now`, or regardless of its time if `is_outside_fault_period`.
+    pub(super) fn complete_crash_if_due(&mut self, now: u64, is_outside_fault_period: bool) {
+        if self.pending_crash.as_ref().is_some_and(|crash| is_outside_fault_period || crash.due_at <= now) {
             self.complete_crash();
         }
     }
 
     /// Carries out the pending crash, if there is one.
     fn complete_crash(&mut self) {
-        let Some(PendingCrash { window, crash_mode, .. }) = self.pending_crash.take() else { return };
+        let Some(PendingCrash { window: fault_window, crash_mode, .. }) = self.pending_crash.take() else {
+            return;
+        };
         self.kernel.set_crash_trigger(None);
         if self.is_running() {
             self.journal.record_event(self.lane(), Kind::End, "the process crashes");
             let node_faults = lock(&self.context.site.node_faults);
-            lock(&node_faults.effects).record(window.id, window.fault.kind());
+            lock(&node_faults.effects).record(fault_window.id, fault_window.fault.kind());
         }
         self.kill(crash_mode);
         self.context.messages.discard_unsent(self.kernel.id);

@@ -86,8 +86,8 @@ impl Exports {
             (ExportRequest::Read(fragment_number), Some(session)) => {
                 session.pending_request = Some(request_id);
                 let configured_bytes = cx.config.limits.snapshot_part_bytes.saturating_mul(CHUNKS_PER_PART);
-                let part_bytes = to_usize(configured_bytes.clamp(1, PART_BYTES_MAX));
-                spawn_job(cx, export_id, move |export| export.read(fragment_number, part_bytes));
+                let target_part_bytes = to_usize(configured_bytes.clamp(1, PART_BYTES_MAX));
+                spawn_job(cx, export_id, move |export| export.read(fragment_number, target_part_bytes));
             }
             (ExportRequest::Read(_), None) | (ExportRequest::End, _) => {
                 self.release(cx, export_id);

@@ -59,18 +59,18 @@ struct Deletion {
 }
 
 impl Tombstones {
-    /// Recovers the state from the stored logs, and adds the producers of the tombstones to those of the partition's `log`.
-    pub(super) fn recover(log: &mut Stored, tombstone_log: Option<Stored>) -> Tombstones {
+    /// Recovers the state from the stored logs, and adds the producers of the tombstones to those of the partition's `partition_log`.
+    pub(super) fn recover(partition_log: &mut Stored, tombstone_log: Option<Stored>) -> Tombstones {
         let Some(Stored { end, mut producers, .. }) = tombstone_log else {
-            return Tombstones { start: log.start, ..Tombstones::default() };
+            return Tombstones { start: partition_log.start, ..Tombstones::default() };
         };
         // A damaged log may have lost its last trim, and so still hold batches that have tombstones. Those tombstones are ignored.
-        producers.truncate(log.start);
-        producers.extend(&log.producers, log.high_watermark);
-        log.producers = producers;
+        producers.truncate(partition_log.start);
+        producers.extend(&partition_log.producers, partition_log.high_watermark);
+        partition_log.producers = producers;
         Tombstones {
             end: Some(end),
-            start: log.start.max(end),
+            start: partition_log.start.max(end),
             has_untimed_deletion: true,
             deletions: VecDeque::new(),
         }

@@ -52,8 +52,8 @@ struct Transfer {
 
 impl Compaction {
     /// Creates the checker for nodes that keep so many bytes of entries behind a snapshot.
-    pub fn new(retained_bytes_max: u64) -> Compaction {
-        Compaction { retained_bytes_max: Some(retained_bytes_max), ..Compaction::default() }
+    pub fn new(configured_retention_bytes: u64) -> Compaction {
+        Compaction { retained_bytes_max: Some(configured_retention_bytes), ..Compaction::default() }
     }
 
     /// Records that a process of `node` started.
@@ -131,23 +131,23 @@ impl Compaction {
         let has_new_snapshot = core::mem::take(&mut log.has_new_snapshot);
         let Some(previous_first_index) = previous_first_index else { return Ok(()) };
         let Some(first_index) = first_index else { return Ok(()) };
-        let Some(retained_bytes_max) = self.retained_bytes_max else { return Ok(()) };
+        let Some(configured_retention_bytes) = self.retained_bytes_max else { return Ok(()) };
         let has_compacted = has_new_snapshot && first_index > previous_first_index;
         if !has_compacted {
             return Ok(());
         }
         let snapshot_index = log.snapshot_index;
-        let kept_bytes_max = retained_bytes_max.max(log.snapshot_bytes);
+        let retained_bytes_max = configured_retention_bytes.max(log.snapshot_bytes);
         // Sums the commands from an index up to the snapshot. There are none if that index is after the snapshot.
         let command_bytes_from = |from_index: LogIndex| {
             let lengths =
                 self.command_lengths.range(from_index..).take_while(|(index, _)| **index <= snapshot_index);
             lengths.map(|(_, length)| length).sum::<u64>()
         };
-        let kept_bytes = command_bytes_from(first_index);
-        if kept_bytes > kept_bytes_max {
+        let retained_bytes = command_bytes_from(first_index);
+        if retained_bytes > retained_bytes_max {
             let description = format!(
-                "node {node} keeps {kept_bytes} bytes of entries behind its snapshot at {snapshot_index}"
+                "node {node} keeps {retained_bytes} bytes of entries behind its snapshot at {snapshot_index}"
             );
             return broken(Rule::Resources, description);
         }
@@ -161,7 +161,9 @@ impl Compaction {
         }
         let dropped_indexes = previous_first_index..first_index;
         for (follower, transfer) in &log.transfers {
-            let is_progressing = transfer.acknowledged_at.is_some_and(|at| now <= at + PROGRESS_WINDOW);
+            let is_progressing = transfer
+                .acknowledged_at
+                .is_some_and(|acknowledged_at| now <= acknowledged_at + PROGRESS_WINDOW);
             let sent_snapshot_index = transfer.snapshot_index;
             let first_needed_index = sent_snapshot_index.next();
             let needed_entry_count = snapshot_index.value().saturating_sub(sent_snapshot_index.value());
@@ -169,7 +171,7 @@ impl Compaction {
                 command_bytes_from(first_needed_index) + needed_entry_count * ENTRY_OVERHEAD_BYTES;
             if is_progressing
                 && dropped_indexes.contains(&first_needed_index)
-                && needed_bytes <= kept_bytes_max
+                && needed_bytes <= retained_bytes_max
             {
                 let description = format!(
                     "node {node} drops the entries after {sent_snapshot_index}, whose snapshot it sends to {follower}"

@@ -231,8 +231,8 @@ impl WorldHandle {
     pub(crate) fn new(shape: &Shape, faults: &[Window]) -> WorldHandle {
         let has_procedure = faults.iter().any(|window| window.fault.kind().is_procedure());
         // The operator has not named a goal yet, but the run must already wait for the procedures.
-        let operator_goal = has_procedure.then(String::new);
-        let state = State { operator_goal, ..State::default() };
+        let awaited_condition = has_procedure.then(String::new);
+        let state = State { operator_goal: awaited_condition, ..State::default() };
         let shared = Shared {
             shape: shape.clone(),
             has_procedure,
@@ -523,9 +523,9 @@ impl Actor {
     }
 
     /// Records what the operator is waiting for; `None` when all procedures are done.
-    pub(crate) fn set_operator_goal(&self, goal: Option<String>) {
+    pub(crate) fn set_operator_goal(&self, condition: Option<String>) {
         let mut state = lock(&self.world.shared.state);
-        state.operator_goal = goal;
+        state.operator_goal = condition;
         state.has_operator_begun = true;
     }
 

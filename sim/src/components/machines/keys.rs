@@ -107,11 +107,11 @@ impl KeyValueChecker {
 
     /// Applies a command to the model, and compares the result with the store's answer.
     pub(super) fn check_command(&mut self, context: &Context, command: &[u8], answer: &[u8]) {
-        let log_entry =
+        let command_context =
             CommandContext { at: context.index, session: context.session, level: context.feature_level };
         if let Ok(put @ Command::Put { .. }) = codec::decode(command) {
             assert_eq!(Answer::decode(answer), Ok(Answer::Stored));
-            self.model.execute(log_entry, put);
+            self.model.execute(command_context, put);
             return;
         }
         let transaction = decode_transaction(command).expect("a transaction");
@@ -122,10 +122,10 @@ impl KeyValueChecker {
             operations.iter().any(|operation| matches!(operation, Operation::Scan(Scan { at: Some(_), .. })));
         if reads_history && matches!(actual, Err(Refusal::Compacted(_))) {
             // The model never compacts its history, so it skips the transaction and only records the feature level.
-            self.model.level = log_entry.level;
+            self.model.level = command_context.level;
             return;
         }
-        let expected = self.model.transact(log_entry, transaction);
+        let expected = self.model.transact(command_context, transaction);
         assert_eq!(actual.as_ref().err(), expected.as_ref().err(), "wrong refusal of a transaction");
         let Ok(actual) = actual else { return };
         let Ok(mut expected) = expected else { return };
@@ -153,12 +153,17 @@ impl KeyValueChecker {
     }
 
     /// Draws a range, and checks a watch, a scan and a count of it. Also checks the list of ephemeral keys.
-    pub(super) fn check_query(&self, rng: &mut Stream, machine: &dyn StateMachine, marks: &mut MarkCounts) {
+    pub(super) fn check_query(
+        &self,
+        rng: &mut Stream,
+        state_machine: &dyn StateMachine,
+        marks: &mut MarkCounts,
+    ) {
         let scan = self.random_scan(rng);
         if let Some(after_index) = scan.at {
-            self.check_watch(&scan.range, after_index, machine, marks);
+            self.check_watch(&scan.range, after_index, state_machine, marks);
         }
-        let scan_answer = machine.query(&Query::Scan(scan.clone()).encode());
+        let scan_answer = state_machine.query(&Query::Scan(scan.clone()).encode());
         match kv::decode_answer(&scan_answer).expect("a page") {
             Ok(page) => {
                 self.check_page(&scan, &page);
@@ -171,16 +176,16 @@ impl KeyValueChecker {
         let count_query = Query::Count(scan.range.clone()).encode();
         let expected_count = self.model.keys_in(&scan.range).count();
         assert_eq!(
-            kv::decode_answer(&machine.query(&count_query)),
+            kv::decode_answer(&state_machine.query(&count_query)),
             Ok(Ok(expected_count)),
             "wrong count of {scan:?}"
         );
 
-        self.check_ephemeral_keys(machine);
+        self.check_ephemeral_keys(state_machine);
     }
 
     /// Checks the first page of the ephemeral keys, which is ordered by session and then by key.
-    fn check_ephemeral_keys(&self, machine: &dyn StateMachine) {
+    fn check_ephemeral_keys(&self, state_machine: &dyn StateMachine) {
         let mut expected = Vec::new();
         for (key, (entry, _version)) in &self.model.keys {
             if let Some(session) = entry.session {
@@ -197,7 +202,7 @@ impl KeyValueChecker {
         {
             expected.truncate(long_key_position + 1);
         }
-        let actual = kv::decode_answer(&machine.query(&ephemeral_keys_query()));
+        let actual = kv::decode_answer(&state_machine.query(&ephemeral_keys_query()));
         assert!(actual == Ok(Ok(expected)), "wrong keys of the sessions");
     }
 
@@ -205,12 +210,12 @@ impl KeyValueChecker {
     pub(super) fn check_watch_of_each_key(
         &self,
         after_index: LogIndex,
-        machine: &dyn StateMachine,
+        state_machine: &dyn StateMachine,
         marks: &mut MarkCounts,
     ) {
         if self.history_start().is_some_and(|start_index| start_index <= after_index) {
             for key in FIXED_KEYS {
-                self.check_watch(&Range::key(key), after_index, machine, marks);
+                self.check_watch(&Range::key(key), after_index, state_machine, marks);
             }
         }
     }
@@ -219,7 +224,7 @@ impl KeyValueChecker {
         &self,
         range: &Range,
         after_index: LogIndex,
-        machine: &dyn StateMachine,
+        state_machine: &dyn StateMachine,
         marks: &mut MarkCounts,
     ) {
         let watch = Query::Watch { range: range.clone(), after: after_index };
@@ -230,9 +235,9 @@ impl KeyValueChecker {
             .filter(|change| change.at > after_index && self.model.covers(range, &change.key))
             .collect();
         if !expected_changes.is_empty() {
-            assert!(machine.waits_for(&watch.encode()).is_none(), "{watch:?} waits despite a change");
+            assert!(state_machine.waits_for(&watch.encode()).is_none(), "{watch:?} waits despite a change");
         }
-        let result = kv::decode_answer(&machine.query(&watch.encode())).expect("changes");
+        let result = kv::decode_answer(&state_machine.query(&watch.encode())).expect("changes");
         let Changes { changes: actual_changes, until: last_covered_index } = match result {
             Ok(changes) => changes,
             // The store has kept only the changes after the index `kept`.
@@ -300,14 +305,14 @@ fn ephemeral_keys_query() -> Vec<u8> {
 }
 
 /// Checks that storing a persistent key, or a large ephemeral one, counts as growth, which a node with a full disk refuses.
-pub(super) fn check_growth(command: &[u8], machine: &dyn StateMachine) {
+pub(super) fn check_growth(command: &[u8], state_machine: &dyn StateMachine) {
     let Some(transaction) = decode_transaction(command) else { return };
     let needs_space = |operation: &Operation| {
         let Operation::Put { value, is_held: is_ephemeral, .. } = operation else { return false };
         !is_ephemeral || value.len() > SMALL_VALUE_BYTES_MAX
     };
     if transaction.then.iter().any(needs_space) {
-        assert!(machine.grows(command), "a transaction grows the state unnoticed");
+        assert!(state_machine.grows(command), "a transaction grows the state unnoticed");
     }
 }
 

@@ -132,8 +132,8 @@ impl Registrations {
     /// The time between two requests for missing registrations doubles. So a member of an earlier version, which never
     /// registers, causes few entries in the log.
     pub(in crate::node) fn raise_level_for_leases(&mut self, cx: &mut Context) {
-        let is_needed = cx.config.limits.lease_reads && !voters_support_leases(cx);
-        if !is_needed || cx.now < self.next_raise_for_leases_at {
+        let needs_raise = cx.config.limits.lease_reads && !voters_support_leases(cx);
+        if !needs_raise || cx.now < self.next_raise_for_leases_at {
             return;
         }
         let retry_delay = cx.election_timeout_max();
@@ -151,8 +151,8 @@ impl Registrations {
 
     /// Handles the registration of a member while this leader of a cluster without partitioning waits for it.
     pub(in crate::node) fn on_registration(&mut self, cx: &mut Context, registration: &Registration) {
-        let is_wanted = cx.config.partitioning.is_none() && self.collection_started_at.is_some();
-        if is_wanted && !is_registered(cx, registration) {
+        let is_collecting = cx.config.partitioning.is_none() && self.collection_started_at.is_some();
+        if is_collecting && !is_registered(cx, registration) {
             // The sender's `WEIGHT_WITHOUT_PARTITIONING` is only a marker, which the metadata would reject.
             self.append_registration(cx, Registration { weight: WEIGHT_MIN, ..registration.clone() });
         }
@@ -239,8 +239,8 @@ pub(in crate::node) fn holds_proposals_until(cx: &Context) -> Option<Instant> {
     if !is_raising_initial_feature_level(cx) {
         return None;
     }
-    let until = cx.leadership_start?.at + cx.election_timeout_max() * COLLECTION_ELECTION_TIMEOUTS;
-    (cx.now < until).then_some(until)
+    let release_at = cx.leadership_start?.at + cx.election_timeout_max() * COLLECTION_ELECTION_TIMEOUTS;
+    (cx.now < release_at).then_some(release_at)
 }
 
 /// Returns whether forwarded proposals may share a message.

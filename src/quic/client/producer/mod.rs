@@ -232,8 +232,8 @@ impl Producer {
             Ok(Err(_queue_closed)) => return Err(writer_ended_failure()),
             Err(_elapsed) => return Err(queue_timeout_failure()),
         }
-        let received = match timeout_at(deadline, &mut result_receiver).await {
-            Ok(received) => received,
+        let receive_result = match timeout_at(deadline, &mut result_receiver).await {
+            Ok(receive_result) => receive_result,
             Err(_elapsed) => {
                 let is_withdrawn = claim.try_take();
                 if is_withdrawn {
@@ -243,7 +243,7 @@ impl Producer {
                 result_receiver.await
             }
         };
-        received.unwrap_or_else(|_sender_dropped| Err(writer_ended_failure()))
+        receive_result.unwrap_or_else(|_sender_dropped| Err(writer_ended_failure()))
     }
 
     /// Selects the partition by the local copy of the metadata. A partition that the caller names is checked by its writer.

@@ -70,15 +70,15 @@ impl<A: Application> World<A> {
         if path.to != CLIENT_HOST && self.stays_paused(path.to) {
             arrival_at = None;
         }
-        let stall_time = self.draw_stall_time(&message);
+        let stall_duration = self.draw_stall_time(&message);
         match (message, arrival_at) {
             // A reply on a stalled stream is lost.
-            (LinkMessage::Reply(attempt, _), Some(_)) if stall_time > 0 => {
-                self.break_connection(attempt, stall_time)
+            (LinkMessage::Reply(attempt, _), Some(_)) if stall_duration > 0 => {
+                self.break_connection(attempt, stall_duration)
             }
             (LinkMessage::Request { attempt, request, .. }, Some(arrives_at)) => self
                 .queue
-                .push(arrives_at + stall_time, Event::Request { node: attempt.node, attempt, request }),
+                .push(arrives_at + stall_duration, Event::Request { node: attempt.node, attempt, request }),
             (LinkMessage::Reply(attempt, reply), Some(arrives_at)) => {
                 self.queue.push(arrives_at, Event::ClientOutcome { attempt, outcome: Ok(reply) })
             }
@@ -157,7 +157,7 @@ impl<A: Application> World<A> {
             return self.refuse_connection(attempt);
         };
         let request_id = process.admit_request(attempt);
-        let caller = attempt.sender.principal.role();
+        let role = attempt.sender.principal.role();
         let node_id = self.roster.id(node);
         // The checkers judge the reply by the leader epochs at the arrival of the request.
         process
@@ -165,7 +165,7 @@ impl<A: Application> World<A> {
             .record_request(request_id, &request, |partition| self.checkers.leader_epoch(node_id, partition));
         // The node attributes a request to the last sender that was announced to it, or else to the bare role of the
         // caller.
-        let is_sender_announced = process.announced_sender.unwrap_or_else(|| caller.into()) == attempt.sender;
+        let is_sender_announced = process.announced_sender.unwrap_or_else(|| role.into()) == attempt.sender;
         if !is_sender_announced {
             process.announced_sender = Some(attempt.sender);
         }
@@ -188,7 +188,7 @@ impl<A: Application> World<A> {
         if !is_sender_announced {
             self.deliver(node, Input::sender(attempt.sender));
         }
-        self.deliver(node, Input::Request { id: request_id, from: caller, request });
+        self.deliver(node, Input::Request { id: request_id, from: role, request });
     }
 
     /// Passes the reply of a node to the checkers and the client.
