@@ -1,12 +1,14 @@
 //! Replaces the payloads in a flight recording with hashes, without changing the behavior of the replayed node.
 //!
 //! This module has the two implementations of [`Disguise`], the redactor trait. Their methods return a [`Cover`], which is
-//! the replacement for a payload. [`HashRedactor`] writes recordings, and [`DigestRedactor`] computes the digests of outputs.
+//! the replacement for a payload: `Short` is stored inline, and `Long` on the heap. [`HashRedactor`] writes recordings.
+//! [`DigestRedactor`] computes the *digests* of outputs, by which a replay checks that it matches the recording.
 //!
 //! In a recording, a payload of `n` bytes is replaced by its SipHash-1-3 (Aumasson and Bernstein 2012), repeated up to `n`
 //! bytes. Equal payloads remain equal in all places, and a guess cannot be tested without the key. The structure around
 //! payloads remains:
 //!
+//! * a *plain* payload (a command, a query, or the result of either) keeps the header of its envelope, if it has one;
 //! * a log *entry* keeps the envelope of its session; a malformed one remains malformed;
 //! * *records* keep the lengths of keys and values, and get a new checksum;
 //! * a *snapshot* keeps the [`ClusterState`], in which the cached responses of sessions are hashed;
@@ -159,7 +161,7 @@ pub(super) enum DigestRedactor {
     AlreadyHashed,
 }
 
-/// The first bytes of a hash. It is never longer than its payload, because [`HashRedactor`] keeps no more of it.
+/// The first bytes of a hash: at most as many as the payload has, because [`HashRedactor`] truncates the hash to that length.
 #[derive(Default)]
 struct TruncatedHash {
     buffer: [u8; HASH_BYTES],
@@ -219,7 +221,7 @@ impl Disguise for DigestRedactor {
 
     fn entry(&self, bytes: &[u8]) -> Cover {
         if !matches!(self, DigestRedactor::Lengths)
-            && let Some((_ticket, command)) = session::command_in(bytes)
+            && let Some((_session_ticket, command)) = session::command_in(bytes)
         {
             self.length_and_hash(bytes, command)
         } else {

@@ -66,15 +66,23 @@ pub fn run(Arguments { source, save, outputs }: Arguments) -> Result<Status, Str
 /// Runs a scenario file, or replays a flight recording.
 pub fn replay(arguments: ReplayArguments) -> Result<Status, String> {
     if let Some(recording_path) = &arguments.flight.flight {
-        let timeline = None;
-        let trace = Trace::new(trace_writer(&arguments.outputs)?, timeline);
+        let no_timeline = None;
+        let trace = Trace::new(trace_writer(&arguments.outputs)?, no_timeline);
         let result = super::flight::replay_and_print(recording_path, &arguments.flight, trace)?;
         return Ok(Status::passed_if(result.has_passed));
     }
-    let Some(file) = &arguments.file else { return Err("specify a scenario file or --flight".to_owned()) };
+    let Some(scenario_path) = &arguments.file else {
+        return Err("specify a scenario file or --flight".to_owned());
+    };
     let ignore_flags = super::ignore_flags(&arguments.ignore);
-    let replay_command = format!("{} replay {}{ignore_flags}", super::cargo_run_prefix(), file.display());
-    run_and_print(&super::load_scenario(file)?, &arguments.ignore, &arguments.outputs, &replay_command)
+    let replay_command =
+        format!("{} replay {}{ignore_flags}", super::cargo_run_prefix(), scenario_path.display());
+    run_and_print(
+        &super::load_scenario(scenario_path)?,
+        &arguments.ignore,
+        &arguments.outputs,
+        &replay_command,
+    )
 }
 
 /// Creates the file of `--trace`, if that flag is set.

@@ -17,13 +17,12 @@ use crate::application::state_machine::{
     ApplyError, Context, Decoded, Decoder, Encoding, Frozen, QueryContext, RestoreError, Rules,
     SHORT_COMMAND_BYTES, StateMachine, VerifierReport,
 };
-use crate::base::codec;
-use crate::base::features::DEPTH_LIMIT;
 use crate::base::id::LogIndex;
+use crate::base::{codec, features};
 
-/// Limit on the nesting of a command while the cluster's feature level is below [`DEPTH_LIMIT`].
+/// Limit on the nesting of a command while the cluster's feature level is below [`features::DEPTH_LIMIT`].
 ///
-/// Earlier releases had no limit, but overflowed their stack of 8 MiB before this depth. So it admits every command that
+/// Earlier releases had no limit, but overflowed their stack of 8 MiB before this depth. So this limit admits every command that
 /// they have applied.
 const LEGACY_DEPTH_MAX: usize = 1 << 18;
 // A command that needs `LEGACY_DEPTH_MAX` is decoded on a temporary stack, whose size grows with the command's length.
@@ -102,6 +101,7 @@ impl<T: Replicated> Typed<T> {
 
     /// Replaces the state by one that was loaded from a snapshot. `loaded` has the previous state afterwards.
     fn swap_in(&mut self, loaded: &mut Typed<T>) {
+        // The `restored` hook lets the new state take over from the previous one what a snapshot does not contain.
         loaded.state.restored(&mut self.state);
         core::mem::swap(self, loaded);
     }
@@ -117,7 +117,7 @@ impl<T: Replicated> Typed<T> {
         }
         let payload = &bytes[version_length..];
         match encoding::decode_exactly(payload, T::max_depth(context.version)) {
-            Err(error) if context.feature_level < DEPTH_LIMIT && depth::is_too_deep(&error) => {
+            Err(error) if context.feature_level < features::DEPTH_LIMIT && depth::is_too_deep(&error) => {
                 // A node of an earlier release may have applied this command, so this node must apply it, too.
                 let stack_bytes = payload
                     .len()
@@ -173,7 +173,8 @@ impl<T: Replicated> StateMachine for Typed<T> {
 
     fn raised(&mut self, context: &Context) {
         self.version = context.version;
-        // The new version may have another format. A new flag is out of reach of any verifier that is still running.
+        // A new version has become active, and may have another snapshot format. The flag is replaced instead of cleared, so
+        // that a verifier that is still running cannot set it.
         self.has_builtin_format = Arc::new(AtomicBool::new(false));
         self.state.raised(context);
     }
@@ -284,6 +285,7 @@ impl<T: Replicated> StateMachine for Typed<T> {
             if has_builtin_format.load(Ordering::Relaxed) { None } else { Some(self.state.clone()) };
         Some(Decoder::new(move |version, snapshot| {
             let check_result = round_trip::check(version, snapshot, original_state);
+            // A failed check clears the flag, too.
             let is_builtin = check_result.as_ref().is_ok_and(|report| report.encoding != Encoding::Custom);
             has_builtin_format.store(is_builtin, Ordering::Relaxed);
             let report = check_result?;
@@ -302,6 +304,7 @@ impl<T: Replicated> StateMachine for Typed<T> {
     }
 
     fn exchange(&mut self, decoded: &mut Decoded) -> bool {
+        // Swaps in the state that `decoder` has loaded from a snapshot. A value of another type is declined.
         let Some(loaded) = decoded.value::<Typed<T>>() else { return false };
         self.swap_in(loaded);
         true

@@ -32,8 +32,10 @@ pub(super) const DEPTH_MAX: usize = 1024;
 /// The trait is sealed: other crates cannot name it.
 pub trait Messages {
     type Command: DeserializeOwned + Serialize;
+    /// What a command returns.
     type Answer: DeserializeOwned + Serialize;
     type Query: DeserializeOwned + Serialize;
+    /// What a query returns.
     type Reply: DeserializeOwned + Serialize;
 
     /// Returns the name of the state machine and the versions that this binary supports.

@@ -1,4 +1,6 @@
 //! Records and looks up the [`Fitness`] of the members: how fast each would serve as the leader, and what prevents it.
+//!
+//! Expired reports are removed, so an `…_until` field that is `Some` is still in force.
 
 use core::time::Duration;
 
@@ -25,9 +27,10 @@ impl Context {
         if let Some(FitnessReport { fitness, .. }) = peer_report.fitness {
             return fitness;
         }
-        let lag =
-            if peer_report.behind_until.is_some() { self.election_timeout_max() } else { Duration::ZERO };
-        let obstacle = peer_report.fetching_until.is_some().then_some(Unfitness::LacksState);
+        let is_behind = peer_report.behind_until.is_some();
+        let is_fetching = peer_report.fetching_until.is_some();
+        let lag = if is_behind { self.election_timeout_max() } else { Duration::ZERO };
+        let obstacle = if is_fetching { Some(Unfitness::LacksState) } else { None };
         Fitness {
             obstacle,
             lag,
@@ -38,6 +41,7 @@ impl Context {
 
     /// Returns whether the last fitness report of a member is at most one report interval old.
     pub(in crate::node) fn has_fresh_fitness_report(&self, node: NodeId) -> bool {
+        // Members report once per minimum election timeout.
         let report_interval = self.config.timing.election_timeout.start;
         let Some(peer_report) = self.reports.peers.get(&node) else { return false };
         let Some(fitness_report) = peer_report.fitness else { return false };
@@ -51,7 +55,7 @@ impl Context {
         self.fitness_of(node).obstacle == Some(Unfitness::LacksState)
     }
 
-    /// Returns whether a member reports that a quorum contradicts its state machine.
+    /// Returns whether a member reports that the hash of its state machine differs from that of a quorum.
     pub(in crate::node) fn has_diverged(&self, node: NodeId) -> bool {
         self.fitness_of(node).obstacle == Some(Unfitness::Diverged)
     }
@@ -101,6 +105,8 @@ impl Context {
     }
 
     /// Records that the state machine of a follower is behind. The follower repeats its report while that lasts.
+    ///
+    /// The report of a voter also throttles new commands for a while.
     pub(in crate::node) fn record_behind(&mut self, node: NodeId) {
         if self.is_voter(node) {
             let throttling_duration = self.election_timeout_max() / 2;

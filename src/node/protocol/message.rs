@@ -1,4 +1,6 @@
 //! The messages that nodes send each other.
+//!
+//! A *lineage* is the ID and the generation of a cluster. A [`CallId`] matches a response to its request.
 
 use core::net::SocketAddr;
 use core::ops::Range;
@@ -44,6 +46,7 @@ pub(crate) enum PeerMessage {
         call: CallId,
         reply: Box<Reply>,
     },
+    /// A message of the transfer of a Raft snapshot.
     Snapshot(SnapshotMessage),
     StateTransfer(StateMessage),
     /// Asks the leader for a read index.
@@ -66,7 +69,7 @@ pub(crate) enum PeerMessage {
         listing: Listing,
         /// Whether the sender's log is intact, new or lost.
         life: Life,
-        /// The leader's challenge that this repeats, to prove that the announcement is not a delayed duplicate.
+        /// Echoes the leader's challenge, to prove that the announcement is not a delayed duplicate.
         proves: Option<CallId>,
     },
     /// The response to `Announce`, or an unsolicited refusal.
@@ -93,7 +96,9 @@ pub(crate) enum PeerMessage {
     DiskReport(DiskReport),
     /// A message between the replicas of partitions.
     Replicas(ReplicaMessage),
+    /// A request for intact copies of damaged records, or its response.
     Repair(RepairMessage),
+    /// Tells a peer which state machine the sender runs.
     Introduction(Introduction),
     /// Tells the leader that the sender's state machine lags behind the commit index.
     Behind,
@@ -105,11 +110,12 @@ pub(crate) enum PeerMessage {
     /// The members that do not answer the sender. A leader sends its set to the voters unless it is empty, and each voter responds
     /// with its own set.
     Unreached(BTreeSet<NodeId>),
+    /// The request or the response with which members compare the hashes of their state machines.
     HashPoll(HashPoll),
     /// Tells a follower that `node` belongs to an older cluster of the same name, so the follower must reject writes.
     OlderCluster {
         node: NodeId,
-        /// Whether this holds until a restart. Otherwise the leader repeats it for as long as it holds.
+        /// Whether writes are rejected until a restart. Otherwise the leader repeats the message for as long as it applies.
         is_final: bool,
     },
     /// Tells a node of another cluster for how long the sender's cluster has had a leader.
@@ -124,6 +130,7 @@ pub(crate) enum PeerMessage {
     EqualAges,
     /// The request or the response of the handshake in which two connected nodes exchange their lineages.
     Greeting(Box<Greeting>),
+    /// Tells a member about a later generation of the cluster.
     Sighting(Box<Sighting>),
     /// Tells a member that the sender stops, because it has learned of this later generation.
     Superseded(Lineage),
@@ -132,7 +139,7 @@ pub(crate) enum PeerMessage {
 }
 
 impl PeerMessage {
-    /// Returns whether a node of another lineage may send this: it only helps the two clusters to find out about each other.
+    /// Returns whether a node of another lineage may send this message, which only tells the two clusters about each other.
     pub(crate) fn may_cross_lineages(&self) -> bool {
         matches!(
             self,

@@ -1,7 +1,8 @@
 //! What the controller remembers of its repairs, and of its progress through a plan.
 //!
 //! A *repair* is a change of a partition's replicas that the controller has [computed](super::search) itself. A *plan* is a list
-//! of such changes in the metadata. The [mover](super::mover) carries out both.
+//! of such changes in the metadata. The [mover](super::mover) carries out both. A *review* is the controller's periodic pass
+//! over the nodes and partitions.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +29,7 @@ pub(super) struct MoverState {
     pub(super) last_plan: Option<PlanId>,
     /// Members that other nodes have replaced.
     pub(super) superseded: BTreeSet<NodeId>,
-    /// Partition at which the comparison of partitions with their topics continues. `None` starts at the first.
+    /// Cursor of the pass that looks for partitions whose replicas must move. `None` starts at the first partition.
     pub(super) next_to_compare: Option<PartitionId>,
     /// Where the search runs, and its state.
     pub(super) search: SearchState,
@@ -50,7 +51,7 @@ pub(super) struct MoverState {
     pub(super) finished_change_count: usize,
     /// Time since which all remaining changes of the current batch have been blocked.
     pub(super) blocked_since: Option<Instant>,
-    /// Partitions whose reassignment was rejected, each with the partition epoch in the rejected command.
+    /// Partitions whose reassignment was refused, each with the partition epoch in the refused command.
     refused: SortedMap<PartitionId, PartitionEpoch>,
     /// Partitions whose reassignment has failed, or that a repair has taken over.
     abandoned: BTreeSet<PartitionId>,
@@ -114,7 +115,10 @@ impl MoverState {
     ///
     /// Timeouts are measured against it, because a move that seems stuck may have ended in entries that are not applied yet.
     pub(super) fn metadata_current_at(&self, now: Instant) -> Instant {
-        self.lag.map_or(now, |lag| lag.current_at)
+        match self.lag {
+            Some(lag) => lag.current_at,
+            None => now,
+        }
     }
 
     /// Forgets the repairs because their input has changed, and makes the next search due.
@@ -126,7 +130,7 @@ impl MoverState {
         }
     }
 
-    /// Resets the progress if the plan has changed, and forgets the rejections of partitions that have a new epoch.
+    /// Resets the progress if the plan has changed, and forgets the refusals of partitions that have a new epoch.
     pub(super) fn sync_with_plan(&mut self, metadata: &Metadata) {
         let plan = metadata.plan().map(|plan| FollowedPlan { id: plan.id, is_cancelled: plan.is_cancelled });
         if self.plan != plan {
@@ -143,7 +147,7 @@ impl MoverState {
     /// Returns the changes of a plan that are to be processed now.
     pub(super) fn current_batch<'a>(&self, plan: &'a ActivePlan) -> &'a [Change] {
         let remaining_changes = plan.changes.get(self.finished_change_count..).unwrap_or_default();
-        // The simulator may lower the limit.
+        // The limit is `CHANGES_PER_BATCH`, unless the simulator has lowered it with this knob.
         let batch_length_max = Knob::PartitionsPerStep.or(CHANGES_PER_BATCH);
         let batch_length = remaining_changes.len().min(batch_length_max);
         &remaining_changes[..batch_length]
@@ -182,7 +186,7 @@ impl MoverState {
         }
     }
 
-    /// Records a rejected reassignment, so that the plan does not try it again until the partition changes.
+    /// Records a refused reassignment, so that the plan does not try it again until the partition changes.
     pub(super) fn record_refusal(&mut self, command: &Command, refusal: &Refusal) {
         let is_transient =
             matches!(refusal, Refusal::PartitionEpochStale { .. } | Refusal::NodeIsNotActive(_));

@@ -142,10 +142,8 @@ impl Partition {
     /// reassignment is adding do not count: the partition has never relied on them.
     pub(super) fn lagging_replicas(&self) -> impl Iterator<Item = NodeId> {
         let has_leader = self.leader.is_some();
-        self.original_replicas()
-            .iter()
-            .copied()
-            .filter(move |node| has_leader && !self.in_sync.contains(node))
+        let is_lagging = move |node: &NodeId| has_leader && !self.in_sync.contains(node);
+        self.original_replicas().iter().copied().filter(is_lagging)
     }
 
     /// Increments the count of each node that has a lagging replica of this partition.
@@ -255,9 +253,10 @@ impl Partition {
 
     /// Switches to the target replicas if all of them are in sync, and removes former replicas from the ISR.
     fn finish_reassignment_if_done(&mut self) {
-        let is_done =
-            |reassignment: &Reassignment| reassignment.target.iter().all(|node| self.in_sync.contains(node));
-        if let Some(reassignment) = self.reassignment.take_if(|reassignment| is_done(reassignment)) {
+        if let Some(Reassignment { target, .. }) = self.reassignment.as_deref()
+            && target.iter().all(|node| self.in_sync.contains(node))
+            && let Some(reassignment) = self.reassignment.take()
+        {
             self.replicas = reassignment.target;
         }
         self.in_sync.retain(|node| self.replicas.contains(node));
@@ -319,7 +318,8 @@ impl Partition {
     /// Returns the replica on an active node that probably has the most records.
     fn best_unclean_candidate(&self, rules: &TopicRules<'_>) -> Option<NodeId> {
         let candidates = self.replicas.iter().copied().filter(|node| (rules.is_active)(*node));
-        // Doubted replicas come first, because they once had every record. Those that are being added come last.
+        // Doubted replicas come first, because they once had every record. Those that are being added come last. The key
+        // sorts `false` before `true`.
         candidates.min_by_key(|node| {
             let is_doubted = self.doubted.contains(node);
             let is_being_added = self.adding().any(|added_node| added_node == *node);

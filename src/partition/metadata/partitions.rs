@@ -65,6 +65,7 @@ impl Metadata {
         }
         deltas.push(Delta::Partition(id));
         if election_safety == ElectionSafety::Unclean {
+            // The partition may have lost acknowledged records.
             deltas.push(Delta::MayHaveLost(id));
         }
     }
@@ -155,7 +156,8 @@ impl Metadata {
     /// Applies an ISR change that the leader of the partition has proposed.
     pub(super) fn alter_isr(&mut self, alteration: &Alteration) -> Result<Outcome, Refusal> {
         effort::spend(1);
-        let Alteration { partition: id, leader, node_epoch, leader_epoch, epoch, .. } = *alteration;
+        let Alteration { partition: id, leader, node_epoch, leader_epoch, epoch: partition_epoch, .. } =
+            *alteration;
         let node_record = self.node(leader).ok_or(Refusal::NodeUnknown(leader))?;
         if node_record.epoch != node_epoch {
             return Err(Refusal::NodeEpochStale { node: leader, current: Some(node_record.epoch) });
@@ -164,11 +166,11 @@ impl Metadata {
         if partition.leader != Some(leader) || partition.leader_epoch != leader_epoch {
             return Err(Refusal::LeaderStale { leader: partition.leader, epoch: partition.leader_epoch });
         }
-        if partition.epoch != epoch {
+        if partition.epoch != partition_epoch {
             return Err(Refusal::PartitionEpochStale { current: partition.epoch });
         }
-        let in_sync: BTreeSet<NodeId> = alteration.in_sync.iter().map(|(node, _)| *node).collect();
-        if !in_sync.contains(&leader) {
+        let proposed_isr: BTreeSet<NodeId> = alteration.in_sync.iter().map(|(node, _)| *node).collect();
+        if !proposed_isr.contains(&leader) {
             return Err(Refusal::NotInSync(leader));
         }
         let is_still_recovering = partition.is_recovering && !alteration.is_recovered;
@@ -183,7 +185,7 @@ impl Metadata {
                 return Err(Refusal::NotInSync(*node));
             }
         }
-        let in_sync: Vec<NodeId> = in_sync.into_iter().collect();
+        let in_sync: Vec<NodeId> = proposed_isr.into_iter().collect();
         let completes_recovery = partition.is_recovering && alteration.is_recovered;
         // `voids_earlier` asks for a new partition epoch in any case, which invalidates the leader's earlier proposals.
         if partition.in_sync == in_sync && !completes_recovery && !alteration.voids_earlier {
@@ -255,6 +257,7 @@ impl Metadata {
         let min_in_sync = self.topic_min_in_sync(id);
         let distinct_nodes: BTreeSet<&NodeId> = target.iter().collect();
         if distinct_nodes.len() != target.len() || target.len() < usize::from(min_in_sync) {
+            // The target is invalid, and the refusal states its minimum size.
             return Err(Refusal::Target(min_in_sync));
         }
         let original_replicas = partition.original_replicas().to_vec();
@@ -275,7 +278,8 @@ impl Metadata {
         }
         let outgoing_replicas = original_replicas.iter().filter(|node| !target.contains(node));
         let replicas: Vec<NodeId> = target.iter().chain(outgoing_replicas).copied().collect();
-        if !partition.keeps_everything(&replicas) {
+        let keeps_committed_records = partition.keeps_everything(&replicas);
+        if !keeps_committed_records {
             return Err(Refusal::NoneInSync);
         }
         let target = target.to_vec();
@@ -300,7 +304,8 @@ impl Metadata {
     ) -> Result<Outcome, Refusal> {
         let partition = self.partition_at_epoch(id, expected_epoch)?;
         let reassignment = partition.reassignment.as_deref().ok_or(Refusal::NotReassigning)?;
-        if !partition.keeps_everything(&reassignment.original) {
+        let keeps_committed_records = partition.keeps_everything(&reassignment.original);
+        if !keeps_committed_records {
             return Err(Refusal::NoneInSync);
         }
         let original_replicas = reassignment.original.clone();

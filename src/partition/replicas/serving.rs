@@ -1,6 +1,9 @@
 //! Responses to followers.
 //!
-//! A *chunk* is one response with records. A [`Delivery`] is the response for one partition, with or without records.
+//! A *chunk* is one response with records. A [`Delivery`] is the response for one partition, with or without records. It
+//! consists of the records and a [`Fetched`], which repeats the [`Fetch`] and has the leader's [`Answer`]. A fetch is *parked* while
+//! it waits for records. `fetch.at` is the fetch offset, and a *session* is the node epoch of a process. A follower's *window* limits
+//! the bytes in flight to it.
 //!
 //! A follower that is far behind gets further chunks without waiting for its next fetch (*pipelining*). The leader predicts that
 //! fetch from the end of the previous chunk. A follower that is caught up gets one response per fetch, so that it syncs and
@@ -76,7 +79,7 @@ impl Replicas {
         self.send_deliveries(follower, deliveries);
     }
 
-    /// Handles a follower's fetch of one partition.
+    /// Handles a follower's fetch of one partition. Returns the progress of any records that were already sent for it.
     fn handle_fetch(
         &mut self,
         now: Instant,
@@ -149,7 +152,7 @@ impl Replicas {
     }
 
     /// Adds this log's tombstones to an `OutOfRange` response. Returns `None` for other responses, and if the follower needs
-    /// no tombstones.
+    /// no tombstones. A *tombstone* is the producer ID and sequence number of a deleted batch, for deduplication.
     fn response_with_tombstones(
         &self,
         partition: PartitionId,
@@ -163,9 +166,9 @@ impl Replicas {
             return None;
         }
         let hosted = self.hosted.get(&partition)?;
-        let deleted = hosted.producers.batches_within(Offset::new(0)..start);
-        effort::spend(to_u64(deleted.len()));
-        Some(OutOfRangeResponse { partition, fetch: response.fetch, start, deleted })
+        let tombstones = hosted.producers.batches_within(Offset::new(0)..start);
+        effort::spend(to_u64(tombstones.len()));
+        Some(OutOfRangeResponse { partition, fetch: response.fetch, start, deleted: tombstones })
     }
 
     /// Sends the available records to the followers with a parked fetch. Returns the bytes of records sent.
@@ -270,8 +273,8 @@ impl Replicas {
     /// Unparks a fetch, builds its chunk, and counts the chunk as sent. If more records follow and the follower accepts
     /// pipelining, parks the predicted next fetch.
     ///
-    /// Returns `None` if more reads are gathered first, or if the fetch offset is inside a batch. In the second case, the
-    /// follower gets no further read until it repeats its fetch.
+    /// Returns `None` if there is no parked fetch or no batch, if more reads are gathered first, or if the fetch offset is inside
+    /// a batch. In the last case, the follower gets no further read until it repeats its fetch.
     fn build_delivery(
         &mut self,
         follower: NodeId,
@@ -300,6 +303,7 @@ impl Replicas {
         let can_gather_more = has_more && is_short && fits_in_chunk;
         if lacks_pipelining && can_gather_more {
             hosted.parked.insert(follower, Parked { gathered_batches: batches, ..Parked::new(fetch) });
+            // A touched partition is processed again, which starts the next read.
             self.touched.insert(partition);
             return None;
         }

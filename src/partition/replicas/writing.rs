@@ -23,7 +23,7 @@ impl Replicas {
         }
     }
 
-    /// Marks the partitions whose fetches wait for the disk as touched, so that they try again.
+    /// Retries the fetches that wait for the disk, by adding their partitions to those that are processed next (`touched`).
     fn resume_postponed_fetches(&mut self) {
         self.touched.append(&mut self.postponed);
     }
@@ -47,12 +47,12 @@ impl Replicas {
 
     /// Returns `(disk_bytes, log_end)`: a high estimate of the disk space of a replica, and the end offset of its log.
     pub(crate) fn disk_bytes_and_log_end(&self, id: PartitionId) -> Option<(u64, Offset)> {
-        let Hosted { replica, chunks, .. } = self.hosted.get(&id)?;
+        let Hosted { replica, chunks: size_index, .. } = self.hosted.get(&id)?;
         // The number of batches is unknown, so their overhead is estimated for each record. It is capped at the size of the
         // records, because most batches are larger than their overhead.
         let overhead_bytes_per_record = BATCH_DISK_OVERHEAD_BYTES / 2;
         let record_count = replica.log().end.value() - replica.log().start.value();
-        let record_bytes = chunks.bytes();
+        let record_bytes = size_index.bytes();
         let overhead_bytes = record_count.saturating_mul(overhead_bytes_per_record).min(record_bytes);
         Some((record_bytes + overhead_bytes, replica.log().end))
     }
@@ -75,7 +75,7 @@ impl Replicas {
     #[must_use]
     pub fn close_batch(&mut self) -> (Vec<Change>, Marks) {
         let mut high_watermark_changes = Vec::new();
-        let bytes = core::mem::take(&mut self.open_bytes);
+        let record_bytes = core::mem::take(&mut self.open_bytes);
         let mut replica_marks = Vec::new();
         for id in core::mem::take(&mut self.unwritten) {
             let Some(hosted) = self.hosted.get_mut(&id) else { continue };
@@ -86,17 +86,16 @@ impl Replicas {
                 high_watermark_changes.push(Change { partition: id, what: What::Committed(high_watermark) });
             }
         }
-        self.in_flight_bytes = bytes;
-        (
-            high_watermark_changes,
-            Marks { marks: replica_marks, bytes, accepted_bytes: self.usage.accepted_bytes },
-        )
+        self.in_flight_bytes = record_bytes;
+        let marks =
+            Marks { marks: replica_marks, bytes: record_bytes, accepted_bytes: self.usage.accepted_bytes };
+        (high_watermark_changes, marks)
     }
 
     /// Reports that a closed write batch is durable.
     pub fn written(&mut self, marks: Marks) {
-        let Marks { marks: replica_marks, bytes, accepted_bytes } = marks;
-        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(bytes);
+        let Marks { marks: replica_marks, bytes: record_bytes, accepted_bytes } = marks;
+        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(record_bytes);
         // All records that had been accepted when the batch was closed are durable now.
         self.usage.written_bytes = self.usage.written_bytes.max(accepted_bytes);
         self.resume_postponed_fetches();
@@ -112,6 +111,8 @@ impl Replicas {
     }
 
     /// Evicts the oldest record batches until the cache is within its limit, or the oldest batch is not durable yet.
+    ///
+    /// A *tail* is the cached end of one log. `tails` tracks the size and the age of all of them.
     fn evict_tails(&mut self) {
         while self.tails.memory_bytes() > self.settings.tail_bytes {
             let hosted = self.tails.oldest_partition().and_then(|id| self.hosted.get_mut(&id));

@@ -110,13 +110,14 @@ impl Client {
     /// [`ClientError::Unknown`] if it has stepped down, but that voter does not lead. Otherwise fails like
     /// [`Client::propose`].
     pub async fn transfer_leadership(&self, target: Option<NodeId>) -> Result<Option<NodeId>, ClientError> {
-        let is_already_leader = target.is_some() && self.members().await?.leader == target;
-        if is_already_leader {
-            return Ok(target);
+        if let Some(target) = target
+            && self.members().await?.leader == Some(target)
+        {
+            return Ok(Some(target));
         }
         let operation_client = self.begin_compound_operation().await?;
         let leader = match operation_client.call(|| Request::HandOver { to: target }).await? {
-            // The leader has stepped down without hearing of a successor.
+            // The leader has stepped down without learning who the new leader is.
             Reply::HandedOver { leader: None } => operation_client.members().await?.leader,
             Reply::HandedOver { leader } => leader,
             other => return Err(ClientError::unexpected(&other)),
@@ -199,7 +200,8 @@ impl Client {
     /// Returns [`ClientError::NotUpgraded`] if a node does not support the level or has not reported its support in
     /// time, or if the certificate does not permit the change. Otherwise fails like [`Client::propose`].
     pub async fn raise_feature_level_to(&self, level: u16) -> Result<(), ClientError> {
-        self.raise_level_from(FEATURE_LEVEL_FIRST, level).await
+        let guessed_level = FEATURE_LEVEL_FIRST;
+        self.raise_level_from(guessed_level, level).await
     }
 
     /// Like [`Client::raise_feature_level`], but ignores the cached level, which is too high if the cluster was
@@ -232,6 +234,7 @@ impl Client {
                     Err(refusal) => refusal,
                 },
                 Ok(other) => return Err(ClientError::unexpected(&other)),
+                // A member has not registered its supported level, which does not matter if there is nothing to raise.
                 Err(ClientError::Rejected(Rejection::Unregistered(_)))
                     if self.has_feature_level(target_level).await =>
                 {

@@ -2,6 +2,9 @@
 //!
 //! TLS checks a certificate only during the handshake, and keep-alives hold a connection open indefinitely. TLS also
 //! ignores the validity period of a trusted CA.
+//!
+//! The *authorities* are the trusted CAs. A [`Sender`] is the identity of a peer: its principal and its certificate ID. A chain is
+//! never empty, and begins with the peer's own certificate.
 
 use core::time::Duration;
 use std::sync::{Arc, Mutex};
@@ -122,7 +125,7 @@ pub(in crate::quic) struct TrustedPeer {
     pub(in crate::quic) sender: Sender,
     /// Revision of the authorities with which the chain was verified.
     verified_revision: u64,
-    /// Last second (inclusive) before a certificate of the chain or a CA expires, and the chain is verified again.
+    /// Last valid second of the chain's certificate or the CA that expires next. After it, the chain is verified again.
     valid_until_unix_secs: u64,
 }
 
@@ -149,8 +152,8 @@ impl TrustedPeer {
     /// Returns the time until the next certificate expires, or the reason why the peer is not trusted.
     fn revalidate(&mut self) -> Result<Duration, String> {
         let state = lock(&self.trust.state);
-        // A revocation names a principal or a certificate. Only the local node can decide whether a revoked principal
-        // applies to a peer node, because it knows the members.
+        // A revocation names a principal or a certificate. For a peer node, only its certificate is checked here. The local
+        // node checks the principal's name, because it knows the members.
         let is_node = matches!(self.sender.principal.role(), Caller::Node(_));
         let should_check_name = !is_node;
         state

@@ -1,4 +1,6 @@
 //! The node around the replicas: its disk, its process and the metadata.
+//!
+//! The *checkpoints* of a write say how far it makes each log durable. The replicas get them back when the write completes.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +54,7 @@ impl World {
         outputs
     }
 
-    /// Lets the replicas do their deferred work. They must have none if they claim to be settled.
+    /// Lets the replicas *settle*: do their deferred work. They must have none if they claim to be settled.
     pub(super) fn settle(&mut self) {
         let claimed_to_be_settled = self.replicas.is_settled();
         let mut output_count = self.drain().len();
@@ -88,6 +90,7 @@ impl World {
         let position = below(&mut self.rng, self.pending_reads.len());
         let PendingRead { id, read, result } = self.pending_reads.swap_remove(position);
         self.print_event(&id);
+        // A read without a result was not executed when it was submitted.
         self.replicas.handle_read(id, result.unwrap_or_else(|| self.disk.read(&read)));
     }
 
@@ -130,7 +133,7 @@ impl World {
 
     /// Passes the node epoch of a new registration to the replicas, with the current metadata.
     fn enter_node_epoch(&mut self, node_epoch: NodeEpoch) {
-        let cluster_id = self.has_cluster_id.then(|| ClusterId::new(1));
+        let cluster_id = if self.has_cluster_id { Some(ClusterId::new(1)) } else { None };
         self.replicas.note_cluster(cluster_id);
         let hosted_partitions = self.replicas.begin(node_epoch, &self.metadata);
         self.replicas.observe(self.now, &self.metadata, &hosted_partitions);
@@ -146,6 +149,7 @@ impl World {
         // The node keeps its disk, and the metadata index serves as a boot ID that always increases.
         let disk_token = Token::new(1);
         let boot_id = BootId::new(self.metadata_index.value());
+        // `known` is the node epoch that the registration replaces, and `features` is the supported feature level.
         let registration = Registration {
             known: previous_epoch,
             features: self.pick(&FEATURE_LEVELS),

@@ -1,4 +1,6 @@
 //! The end of a run: all faults end, and within a bounded time all replicas must have all records.
+//!
+//! A *lost* host stays down for good. A *view* is a version of the partition's metadata. *Marks* count events for coverage.
 
 use core::time::Duration;
 
@@ -18,14 +20,14 @@ const ROUND_DURATION: Duration = Duration::from_millis(100);
 const PROBE_ROUND: u64 = 30;
 
 impl World {
-    /// Ends all faults, lets the nodes catch up, and checks the result. One host that is not needed may stay down for good.
+    /// Ends all faults, lets the nodes catch up, and checks the result. One host that is not needed may be lost.
     pub(super) fn heal(&mut self) {
         self.check_logs_match();
         self.maybe_lose_random_host();
         let loses_rejoining_replica = self.rng.chance(1, 3);
         self.packets_in_flight.clear();
         self.is_fault_free = true;
-        // Stays `None` if the partition has no leader in `PROBE_ROUND`.
+        // The value that identifies the probe. It stays `None` if the partition has no leader in `PROBE_ROUND`.
         let mut probe_value = None;
         for round in 0..HEALING_ROUNDS {
             self.activate_nodes();
@@ -75,10 +77,10 @@ impl World {
     fn lose_host_unless_needed(&mut self, host_index: usize) {
         let node = self.hosts[host_index].node;
         let partition = self.partition_metadata();
-        let is_needed = partition.in_sync.contains(&node) || partition.eligible.contains(&node);
+        let is_electable = partition.in_sync.contains(&node) || partition.eligible.contains(&node);
         let needs_all_replicas =
             self.views.last().is_some_and(|view| view.min_in_sync >= usize::from(REPLICATION_FACTOR));
-        if self.lost_host_index.is_none() && !is_needed && !needs_all_replicas {
+        if self.lost_host_index.is_none() && !is_electable && !needs_all_replicas {
             self.crash(host_index);
             self.fence(host_index, FenceReason::Dead);
             self.lost_host_index = Some(host_index);

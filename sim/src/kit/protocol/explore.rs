@@ -1,8 +1,8 @@
 //! Bounded model checking: tries every order of a few events of a protocol, without a seed.
 //!
-//! The nodes, disks and processes are the same as in the engine. Instead of a queue that is ordered by time, there is a
+//! The nodes, disks and processes are the same as in a seeded run. Instead of a queue that is ordered by time, there is a
 //! set of events that can happen next. The [search](crate::kit::search::explore) tries each of them from each state. This
-//! covers slow messages, too: other events happen before they arrive.
+//! covers slow messages, too: other events happen before they arrive. A *record* is what a node writes to its disk.
 
 use core::hash::{Hash, Hasher};
 use std::collections::VecDeque;
@@ -173,7 +173,7 @@ struct State<P: Protocol> {
     in_flight: Vec<Rc<Packet<Input<P>>>>,
     /// Syncs in progress, by node, and then in the order in which they began.
     pending_syncs: Vec<PendingSync<Input<P>>>,
-    /// How often each kind of event may still happen.
+    /// How often each kind of event may still happen. `copies` limits [`Event::Duplicate`].
     remaining_limits: Limits,
 }
 
@@ -349,9 +349,9 @@ impl<P: Explorable> State<P> {
     /// Checks linearizability. If nothing is left to do, also checks the invariants for the end of a run.
     fn check_linearizability_and_end(&self) -> Verdict {
         let register_calls = registers::collect_calls(&self.protocol, &self.world);
-        // An error means that the check has reached its step limit, which does not happen with so few calls.
-        if let Ok(verdict) = registers::check(register_calls) {
-            verdict?;
+        // An outer error means that the check has reached its step limit, which does not happen with so few calls.
+        if let Ok(Err(violation)) = registers::check(register_calls) {
+            return Err(violation);
         }
         let is_quiescent =
             self.in_flight.is_empty() && self.pending_syncs.is_empty() && self.next_timers().is_none();
@@ -384,6 +384,7 @@ impl<P: Explorable> State<P> {
             self.world.now_ns = next_timers.at_ns;
         }
         let (process, local_now) = self.running_process(node_number);
+        // The timer is either one that an `Action::Wait` has set, or the machine's own timeout.
         match process.take_due_timer(local_now) {
             Some(input) => process.machine.handle(local_now, input),
             None => process.machine.handle_timeout(local_now),
@@ -451,6 +452,7 @@ impl<P: Explorable> State<P> {
                     request.reply = Some((replied_at, reply));
                 }
             }
+            // The search collects no coverage marks.
             Action::Mark(_) => {}
         }
     }

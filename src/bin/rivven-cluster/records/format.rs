@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::ops::ControlFlow;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use rivven_cluster::id::Offset;
 use rivven_cluster::partition::records::{OpaqueBatch, Record};
@@ -46,14 +46,14 @@ pub(super) struct Opaque {
 
 impl LosslessRecord {
     fn encode(partition: u32, offset: u64, unix_seconds: u64, record: &Record) -> LosslessRecord {
-        let key = record.key.as_ref().map(|key| STANDARD.encode(key));
-        let value = STANDARD.encode(&record.value);
+        let key = record.key.as_ref().map(|key| BASE64.encode(key));
+        let value = BASE64.encode(&record.value);
         LosslessRecord { partition: Some(partition), offset, time: unix_seconds, key, value, opaque: None }
     }
 
     pub(super) fn decode(&self) -> Result<Record, String> {
         let decode_field = |name: &str, text: &str| {
-            let decoded = STANDARD.decode(text).map(Bytes::from);
+            let decoded = BASE64.decode(text).map(Bytes::from);
             decoded.map_err(|error| format!("its {name} is not Base64: {error}"))
         };
         let key = self.key.as_deref().map(|key| decode_field("key", key)).transpose()?;
@@ -94,8 +94,8 @@ pub(super) fn print_losslessly(
             let unix_seconds =
                 if batch.time == WallSeconds::UNKNOWN { UNKNOWN_TIME } else { batch.time.unix() };
             let batch_as_record = Record { key: None, value: bytes };
-            let mut line =
-                LosslessRecord::encode(partition, batch.first.value(), unix_seconds, &batch_as_record);
+            let base_offset = batch.first.value();
+            let mut line = LosslessRecord::encode(partition, base_offset, unix_seconds, &batch_as_record);
             line.opaque = Some(Opaque { format, count });
             serde_json::to_writer(&mut lines, &line)?;
             lines.push(b'\n');

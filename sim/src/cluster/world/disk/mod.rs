@@ -1,6 +1,7 @@
 //! The disk of a node. Its store is either a model in memory, or a production store on a simulated medium.
 //!
-//! A disk *settles* when its pending operations complete. A *cut* is a crash: a power loss or a killed process.
+//! The *log* is that store, as opposed to the application's database. A disk *settles* when its pending operations complete.
+//! A *crash* is a power loss or a killed process. An *image* is a copy of the durable content.
 
 mod operations;
 
@@ -38,7 +39,7 @@ pub(super) struct NodeDisk {
     pending_write: Option<PendingWrite>,
     /// The last scrub or repair task, with its result, until [`take_upkeep`](Self::take_upkeep).
     last_upkeep: Option<(Upkeep, UpkeepResult)>,
-    /// Whether a change of the store has failed in this process.
+    /// Whether an operation that changes the store has failed in this process.
     has_failed: bool,
     /// Whether the node has changed the store after a change had failed, which is a bug.
     pub(super) was_changed_after_failure: bool,
@@ -79,7 +80,7 @@ pub(super) struct DatabaseDisk {
     pub(super) has_database: bool,
     /// Highest release of the application that has ever opened the database.
     pub(super) highest_release_opened: u16,
-    /// Whether a fault explains an error of the database since it was opened.
+    /// Whether a fault has occurred since the database was opened that would explain an error.
     pub(super) may_fail: bool,
     /// Whether the device may still hold the database of another cluster.
     pub(super) may_be_foreign: bool,
@@ -214,13 +215,14 @@ impl NodeDisk {
     pub(super) fn quarantine(&mut self) -> Result<(), StorageError> {
         match &mut self.log {
             LogDisk::Model(disk) => {
+                // `standing` is the node's state in the bootstrap protocol.
                 disk.durable = Durable { standing: FormationState::Damaged, ..Durable::default() };
                 disk.records = Logs::default();
                 Ok(())
             }
             LogDisk::Production(disk) => {
-                // The simulator does this, not the node, so the faults of the disk must not hit it. They stay active
-                // for the next start.
+                // The simulator quarantines the store, not the node, so the disk faults are suspended meanwhile. They stay
+                // active for the next start.
                 let faults = disk.medium.disk_faults();
                 disk.medium.set_disk_faults(DiskFaults::default());
                 let result = disk.quarantine();
@@ -257,7 +259,7 @@ impl NodeDisk {
         self.cut_log(crash_mode, rng)
     }
 
-    /// Like [`crash_mode`](Self::cut), for the log only.
+    /// Like [`Self::cut`], for the log only.
     pub(super) fn cut_log(&mut self, crash_mode: CrashMode, rng: &mut Stream) -> InterruptedWrite {
         self.run_deferred_write();
         self.pending_write = None;
@@ -332,7 +334,8 @@ impl NodeDisk {
 
     /// Flips bits of the stored data and returns their number, which is 0 for the model of a store.
     pub(super) fn flip_bits(&mut self, rng: &mut Stream) -> u64 {
-        self.production_disk().map_or(0, |disk| disk.medium.rot(rng))
+        let Some(disk) = self.production_disk() else { return 0 };
+        disk.medium.rot(rng)
     }
 
     /// Returns the folder of a segment log.
@@ -354,7 +357,7 @@ impl NodeDisk {
     /// Runs the compaction of an idle store to its end, and makes the result visible in its [files](Self::files).
     pub(super) fn finish_compaction(&mut self) {
         if let Some(disk) = self.production_disk() {
-            // Each call does one step, and returns whether more remain.
+            // `tidy` does one step of compaction, and returns whether more remain.
             while disk.store().tidy() == Ok(true) {}
             disk.medium.settle();
         }

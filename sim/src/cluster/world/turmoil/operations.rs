@@ -2,7 +2,7 @@
 //!
 //! An *operation* is a fault of the plan that an operator carries out, at the start and at the end of its [`Window`].
 //! A *founder* is an initial member. The *survivor* is the only member after a forced recovery or a restore.
-//! `node` is the number of a host.
+//! `node` is the number of a host. The *site* holds what all hosts share: the network, the active faults and the checkers.
 
 use rivven_cluster::driver::backup::BackupError;
 use rivven_cluster::primitives::{lock, to_usize};
@@ -47,13 +47,16 @@ impl Run {
                 match backup {
                     Some(Ok(backup)) => self.operation.backup = Some(backup),
                     Some(Err(error)) => lock(&self.shared.site.checkers).on_operation_failure(*node, &error),
+                    // The node has no state to back up yet.
                     None => lock(&self.shared.site.checkers).exempt(Exemption::SurvivorLacksState),
                 }
                 self.restart_soon(*node);
             }
+            // `replace_initial_member_disk_if_due` carries these out.
             Fault::FounderEmptied { .. } | Fault::FounderDamaged { .. } => {
                 self.operation.initial_member_fault_index = Some(fault_index);
             }
+            // Some configuration files list peers under other names than the peers use for themselves.
             Fault::TwoNames => lock(&self.shared.site.network.names).use_aliases = true,
             Fault::Relocation => {
                 for node in 1..=self.scenario.shape.nodes {
@@ -73,7 +76,8 @@ impl Run {
                 let can_survive = lock(&self.hardware(*node).disk)
                     .can_continue_alone(self.binary(*node), &store_owner(*node));
                 if !can_survive {
-                    return lock(&self.shared.site.checkers).stop_checking(Exemption::SurvivorLacksState);
+                    lock(&self.shared.site.checkers).stop_checking(Exemption::SurvivorLacksState);
+                    return;
                 }
                 let survivor_state =
                     lock(&self.hardware(*node).disk).force_recovery(&store_owner(*node), wall_clock);
@@ -134,7 +138,7 @@ impl Run {
             lock(&self.shared.site.checkers).on_disk_wiped(node);
         }
         lock(&self.shared.site.node_faults).count_operation_effect(window.fault.kind());
-        // It also gets a new certificate, which is the worst case: with a new key, the initial member cannot reset the
+        // The node also gets a new certificate, which is the worst case: with a new key, it cannot reset the
         // connections that its peers still use.
         *lock(&self.installation(node).certificate_number) += 1;
         // It restarts in the next tick, while those connections are still open.
@@ -160,7 +164,7 @@ impl Run {
         }
     }
 
-    /// Passes the result of a forced recovery or a restore to the checkers, and starts the survivor if it has succeeded.
+    /// Passes the result of a forced recovery or a restore to the checkers, and restarts the survivor on success.
     fn restart_survivor(
         &mut self,
         node: u64,

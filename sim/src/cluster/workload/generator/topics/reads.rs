@@ -1,6 +1,7 @@
 //! Reads the metadata, from the cluster or from the partition manager's cached copy.
 //!
-//! The closure of a [claim](Actor::claim) says whether a state of the model explains a result; `None` if it cannot tell.
+//! Each result is [checked against the model](Actor::claim), which has a [`State`] for each log index. A [`When`] selects the
+//! states, and a closure says whether a state explains the result, or `None` if it cannot tell. One state must explain it.
 
 use std::sync::Arc;
 
@@ -18,11 +19,13 @@ use crate::cluster::workload::actor::Actor;
 use crate::cluster::workload::generator::caller::{CallResult, Caller};
 use crate::cluster::world::identities::node_id;
 
+/// Makes one random read. Like the functions below, it returns `None` if a call fails or times out.
 pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -> CallResult {
     let manager = &caller.manager().await?;
     let Caller { actor, client, .. } = &*caller;
     // The manager's copy may show any state since the last one that it is known to have reached.
     let cache_window = When::Since(caller.manager_index_min);
+    // Each of eight cases is equally likely. `list_moves` gets half of the first, and `follow_metadata` the other half.
     match actor.below(8) {
         0 if actor.one_in(2) => list_moves(actor, manager).await,
         0 | 1 => follow_metadata(actor, client).await,
@@ -71,9 +74,10 @@ fn random_node(actor: &Actor) -> NodeId {
     node_id(1 + actor.below(actor.shape().nodes + 1))
 }
 
-/// Claims that the record and the replica count in a report about a node come from one state.
+/// Checks that the metadata record and the replica count in a report about a node come from one state.
 fn claim_explanation(actor: &Actor, node: NodeId, explanation: Explanation) {
     let when = match &explanation.record {
+        // `changed` is the log index of the record's last change.
         Some(record) => When::Since(record.changed),
         None => When::ANY_SO_FAR,
     };
@@ -85,7 +89,7 @@ fn claim_explanation(actor: &Actor, node: NodeId, explanation: Explanation) {
     });
 }
 
-/// Lists the replica moves, and claims that in some state they match the running reassignments.
+/// Lists the replica moves, and checks that in some state they match the running reassignments.
 async fn list_moves(actor: &Actor, manager: &PartitionManager) -> CallResult {
     let move_list = actor.call(manager.moves()).await.ok()?;
     actor.claim(When::ANY_SO_FAR, move_list, |move_list, state| {
@@ -121,9 +125,8 @@ pub(super) async fn check_partition_lookup(
 ) -> CallResult {
     let mut consumer = Consumer::new(Arc::clone(manager), &topic_name, partition_number, StartAt::Earliest);
     let window = actor.linearization_window();
-    let Ok(Err(failure)) = timeout(actor.random_millis(50, 300), consumer.offsets()).await else {
-        return None;
-    };
+    let offsets = timeout(actor.random_millis(50, 300), consumer.offsets()).await.ok()?;
+    let Err(failure) = offsets else { return None };
     if let ConsumeFailure::Partition(
         PartitionError::TopicUnknown(_)
         | PartitionError::PartitionUnknown { .. }
@@ -150,10 +153,9 @@ async fn follow_metadata(actor: &Actor, client: &Client) -> CallResult {
     // The watch may time out, fail, or find that the node no longer has the commands.
     let Ok(Ok(Some(update))) = watch.await else { return None };
     for (command_index, command) in &update.commands {
-        // Each command must be new, and the metadata must accept it.
-        let is_replayed =
-            fetched_index < *command_index && matches!(metadata.replay(*command_index, command), (Ok(_), _));
-        actor.require(is_replayed, &update);
+        let is_new = fetched_index < *command_index;
+        let is_accepted = is_new && matches!(metadata.replay(*command_index, command), (Ok(_), _deltas));
+        actor.require(is_accepted, &update);
     }
     // The node that has answered the watch may lag behind the fetched metadata.
     let updated_index = update.applied.max(fetched_index);
@@ -161,7 +163,7 @@ async fn follow_metadata(actor: &Actor, client: &Client) -> CallResult {
     Some(())
 }
 
-/// Claims that the model has this metadata. `reported_index` only serves to describe a violation.
+/// Checks that the model has this metadata. `reported_index` only serves to describe a violation.
 #[track_caller]
 fn claim_metadata(actor: &Actor, when: When, reported_index: LogIndex, metadata: Metadata) {
     actor.claim(when, reported_index, move |_, state| Some(*state.metadata == metadata));
@@ -204,6 +206,7 @@ fn check_routes(actor: &Actor, manager: &PartitionManager, cache_window: When) -
 fn check_cached_metadata(actor: &Actor, manager: &PartitionManager, cache_window: When) -> CallResult {
     let metadata = manager.with_metadata(Metadata::clone);
     let ring = manager.ring().ok()?;
+    // The ring hashes any name and number, so the partition need not exist.
     let any_topic = "key";
     let any_partition = actor.pick(0..9)?;
     let ring_owner = ring.get_partition_owner(any_topic, any_partition).ok().map(ToOwned::to_owned);
