@@ -5,6 +5,8 @@
 //!        ◄─ Input::upkeep_done ──        ◄─ UpkeepResult ─────
 //! ```
 //!
+//! A *scrub* reads the whole store in the background to verify its checksums.
+//!
 //! A node has one task in progress at a time. The task must run after all earlier writes, and before all later ones.
 //! `docs/internals/durability.md#scrub-and-repair` describes the scrub and the repair.
 
@@ -23,7 +25,7 @@ pub(crate) const DEFAULT_SCRUB_RATE: u64 = 8 * 1024 * 1024;
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub enum Upkeep {
-    /// One *step* of a scrub: verify the next few megabytes of the store, beginning with the places where reads have failed.
+    /// One *step* of a scrub: verify the next few megabytes of the store, beginning with the regions where reads have failed.
     Scrub,
     /// Durably replace the store's unreadable batches with these copies.
     Repair {
@@ -54,7 +56,7 @@ pub enum UpkeepResult {
     Measured(Space),
 }
 
-/// The space that a store has for records. Only the segment log measures it.
+/// The disk space that a store has for records. Of this crate's stores, only the segment log measures it.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Space {
     /// Hard limit: the bytes of records that the node may write without another measurement.
@@ -98,7 +100,7 @@ pub struct Scrubbed {
     pub ends_pass: bool,
     /// Offsets of the records that are unreadable.
     pub damaged: Vec<(PartitionId, Range<Offset>)>,
-    /// Whether the store knows of other places that may be damaged, so that the next step is urgent.
+    /// Whether the store knows of other regions that may be damaged, so that the next step is urgent.
     pub has_suspects: bool,
     /// Whether the store needs a snapshot before it can discard a damaged file.
     pub wants_snapshot: bool,
@@ -124,6 +126,7 @@ impl OffsetRanges {
         if offsets.is_empty() {
             return;
         }
+        // Works backward through the ranges that overlap `offsets`, and keeps their parts outside of it.
         while let Some(existing) = self.last_starting_before(partition, offsets.end)
             && offsets.start < existing.end
         {

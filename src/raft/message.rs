@@ -313,6 +313,7 @@ impl Verdict {
     }
 }
 
+/// Returns the last committed entry that a vote request or a vote response reports.
 fn commit_position(message: &eraftpb::Message) -> Position {
     Position { index: LogIndex::new(message.commit), term: Term::new(message.commit_term) }
 }
@@ -365,8 +366,8 @@ impl Entry {
 impl Content {
     /// Converts the content into an entry of raft-rs.
     ///
-    /// A membership change is stored in `context`, in this crate's encoding. Its `data` stays empty, because raft-rs
-    /// reads that only while the change is proposed.
+    /// A membership change is stored in the entry's `context`, in this crate's encoding. The entry's `data` stays empty,
+    /// because raft-rs reads `data` only while the change is proposed.
     pub(super) fn into_raft(self) -> eraftpb::Entry {
         let mut entry = eraftpb::Entry::default();
         match self {
@@ -388,6 +389,7 @@ struct EncodedEntry<'a> {
     content: EncodedContent<'a>,
 }
 
+/// A [`Content`] whose command is borrowed. Both must have the same variants in the same order.
 #[derive(Deserialize)]
 enum EncodedContent<'a> {
     Command(&'a [u8]),

@@ -1,4 +1,4 @@
-//! The names of the invariants, both those of Raft (Fig. 3) and our own.
+//! The invariants, or *rules*, that the simulator checks: those of Raft (Fig. 3), and our own.
 
 use std::fmt;
 use std::str::FromStr;
@@ -44,7 +44,7 @@ rules! {
     DurablePromise "durable-promise",
     /// A cluster bootstraps only after all initial voters have durably agreed on the set of initial voters.
     Formation "formation",
-    /// A store either rejects a damaged disk, or returns a state that the disk once had.
+    /// After a disk is damaged, the store either fails to open, or returns a state that it once had.
     Stored "stored",
     /// An acknowledged command was applied at its index. A failed command was never applied.
     Acknowledged "acknowledged",
@@ -60,7 +60,7 @@ rules! {
     Continuity "continuity",
     /// Leadership does not flap. Without faults, the voter with the highest priority ends up as the leader.
     Leadership "leadership",
-    /// A cluster reports "healthy" or that a node can stop only if that is true. Once recovered, it reports no problem.
+    /// The reports that a cluster is healthy, or that a node can safely stop, are true. A recovered cluster reports no problem.
     Health "health",
     /// Each request has exactly one reply.
     Conservation "conservation",
@@ -94,14 +94,14 @@ rules! {
     /// No node receives a message that its version cannot decode, and the feature level never exceeds what a member
     /// supports.
     Features "features",
-    /// A read index, and the state that answers a read, have everything that was committed when the read began.
+    /// A read index, and the state that answers the read, cover every entry that was committed when the read began.
     ReadIndexes "read-indexes",
     /// A consumer group processes every record, as often as its delivery guarantee allows, and a partition has one owner.
     Groups "groups",
     /// A node reports that it is ready only if the documented conditions for readiness hold.
     Readiness "readiness",
-    /// Nodes report each gray failure of a disk, a port or a follower, and no false one. They also elect a leader on slow
-    /// disks, and recover from a stale DNS record.
+    /// Nodes report each gray (partial) failure of a disk, a port or a follower, and none that does not exist. They also elect
+    /// a leader on slow disks, and recover from a stale DNS record.
     Diagnosis "diagnosis",
     /// A documented operator procedure terminates, and never loses the quorum or makes a partition unavailable.
     Procedures "procedures",
@@ -110,7 +110,7 @@ rules! {
     Repair "repair",
     /// Nodes report it when their state machines diverge.
     Divergence "divergence",
-    /// After a crash, an on-disk state machine has exactly the rows that its journal claims. It fails only on disk faults.
+    /// After a crash, the rows of an on-disk state machine match its journal of applied commands. It fails only on disk faults.
     Database "database",
     /// Clients are redirected only to nodes that can serve them, and avoid nodes that fail. Invalid and forbidden requests
     /// are rejected.

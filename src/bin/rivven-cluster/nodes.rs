@@ -119,6 +119,7 @@ async fn features(connection: &ConnectionOptions, should_raise: bool) -> Result<
     for (node, record) in metadata.nodes() {
         println!("node {node} supports level {}", record.features);
     }
+    // `None` if the configuration file is that of a client.
     let node_file = connection.read_cluster_config()?.node_file;
     let is_partitioning_configured = node_file.is_some_and(|file| file.settings.partitioning.is_some());
     let level_supported_by_all = metadata.nodes().map(|(_, record)| record.features).min();
@@ -127,7 +128,11 @@ async fn features(connection: &ConnectionOptions, should_raise: bool) -> Result<
         // Without partitioning, the metadata may not list the nodes' levels, so the target is the highest of this binary.
         Some(_) | None => FEATURE_LEVEL,
     };
-    if should_raise && target_level > current_level {
+    if !should_raise {
+        client.close();
+        return Ok(());
+    }
+    if target_level > current_level {
         with_wait_notice(
             "all nodes to report the level that they support",
             client.raise_feature_level_to(target_level),
@@ -136,9 +141,9 @@ async fn features(connection: &ConnectionOptions, should_raise: bool) -> Result<
         println!(
             "the cluster is now at feature level {target_level}; nodes that support only a lower level can no longer start"
         );
-    } else if should_raise && current_level >= FEATURE_LEVEL {
+    } else if current_level >= FEATURE_LEVEL {
         println!("the level stays the same: it is the highest that this version supports");
-    } else if should_raise {
+    } else {
         println!("the level stays the same: not every node supports a higher one");
     }
     client.close();
@@ -201,7 +206,7 @@ pub async fn explain(options: &ExplainOptions) -> Result<(), Failure> {
 fn print_explanation(explanation: &Explanation) {
     let Explanation {
         node,
-        verdict,
+        verdict: decision,
         replicas: replica_count,
         in_sync: in_sync_count,
         leads: leadership_count,
@@ -215,11 +220,11 @@ fn print_explanation(explanation: &Explanation) {
         is_braking: is_circuit_breaker_open,
         ..
     } = explanation;
-    println!("node {node}   {verdict}");
+    println!("node {node}   {decision}");
     match &explanation.record {
         Some(record) => {
             println!("state      {}", describe_state(record));
-            // The epoch identifies the node's registration, and the boot number its process.
+            // The epoch identifies the node's registration (its session), and the boot number identifies its process.
             println!("session    {}, process {}, at {}", record.epoch, record.boot, record.address);
             println!(
                 "holds      {}, {in_sync_count} in sync, and leads {}",
@@ -258,6 +263,7 @@ fn print_explanation(explanation: &Explanation) {
     if *recent_fencing_count > 0 {
         println!("flaps      it was fenced {} recently", counted(*recent_fencing_count, "time"));
     }
+    // The controller evacuates a node that stays fenced: it moves the replicas to other nodes. A delay of zero disables that.
     let is_evacuation_enabled = !evacuation_delay.is_zero();
     if *is_being_evacuated {
         println!("replicas   move to other nodes, if any can host them");

@@ -64,6 +64,7 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
     let is_in_cluster = status.raft.is_some();
     let machine_status = match timeout(wait_limit, client.state_machine_status(&address)).await {
         Ok(Ok(machine_status)) if is_in_cluster => machine_status,
+        // The other parts of the status are useful without it.
         _ => None,
     };
     let health_result = match timeout(wait_limit, client.health(&address)).await {
@@ -89,7 +90,7 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Checks whether the node is ready. It is not if the request for its health has failed.
+/// Checks whether the node is ready. A node whose health request has failed is not ready.
 fn readiness(status: &Status, health: &Result<Option<Health>, String>) -> Result<(), NotReady> {
     match health {
         Ok(Some(health)) => health.ready.clone(),
@@ -104,7 +105,8 @@ fn print_health(readiness_result: &Result<(), NotReady>, health: Option<&Health>
         if let Some(lineage) = health.lineage {
             println!("lineage    {lineage}");
         }
-        if !health.write_time.is_zero() {
+        let has_written = !health.write_time.is_zero();
+        if has_written {
             println!("disk       the last write took {} ms", health.write_time.as_millis());
         }
         if let Some(usage) = health.database {
@@ -135,6 +137,7 @@ fn print_health(readiness_result: &Result<(), NotReady>, health: Option<&Health>
     }
 }
 
+/// Prints the size of a database's journal, and the reader that keeps the journal from being trimmed.
 fn print_database(usage: DatabaseUsage) {
     let free_space =
         usage.free_bytes.map(|free_bytes| format!(", {free_bytes} bytes free")).unwrap_or_default();
@@ -228,8 +231,9 @@ fn print_state_machine(machine_status: &MachineStatus) {
             "version    {active_version} of state machine {name:?} is active; this binary supports {supported_versions}"
         );
     }
-    if !machine_status.waits_for.is_empty() {
-        println!("           the next version waits for node {}", join_ids(&machine_status.waits_for));
+    let nodes_without_next_version = &machine_status.waits_for;
+    if !nodes_without_next_version.is_empty() {
+        println!("           the next version waits for node {}", join_ids(nodes_without_next_version));
     }
     println!("snapshot   {}", machine_status.snapshot);
     for conflict in &machine_status.address_conflicts {
@@ -251,6 +255,7 @@ pub fn describe_formation(formation: &FormationState) -> String {
     let join_voters = |voters: &VoterSet| join_ids(voters.voters());
     match formation {
         FormationState::Fresh => "not formed: waiting for all peers".to_owned(),
+        // The node has promised to bootstrap with exactly these voters.
         FormationState::Pledged(initial_voters) => {
             format!("not formed: waiting for the initial members ({}) to agree", join_voters(initial_voters))
         }
@@ -274,10 +279,10 @@ pub fn describe_formation(formation: &FormationState) -> String {
 fn print_status(status: &Status) {
     println!("node {} at {}, boot ID {}", status.node, status.address, status.boot);
     println!("cluster    {}", describe_formation(&status.formation));
-    if let Some(refusal) = &status.refusal {
+    if let Some(peer_conflict) = &status.refusal {
         // A conflict with a peer blocks only a node that belongs to no cluster yet.
         let label = if status.raft.is_some() { "ATTENTION" } else { "CANNOT GO ON" };
-        println!("           {label}: {refusal}");
+        println!("           {label}: {peer_conflict}");
     }
     if let Some(raft) = &status.raft {
         let leader = raft.leader.map_or("unknown".to_owned(), |leader| format!("node {leader}"));
@@ -303,6 +308,7 @@ fn print_status(status: &Status) {
         }
     }
     if let Some(gossip) = &status.gossip {
+        // The score is the local health multiplier of Lifeguard.
         println!("gossip     {}; health score {} of 7 (0 is healthy)", gossip.lifecycle, gossip.health);
         for member in &gossip.members {
             let GossipMember { node, address, state, epoch, since: time_in_state } = member;

@@ -110,9 +110,8 @@ impl AuditLog {
                 key.caller = None;
             }
         }
-        // A new window is inserted as already ended, so that it is started below.
-        let window =
-            windows.entry(key).or_insert(Window { ends_at: now, written_count: 0, suppressed_count: 0 });
+        let ended_window = Window { ends_at: now, written_count: 0, suppressed_count: 0 };
+        let window = windows.entry(key).or_insert(ended_window);
         if window.ends_at <= now {
             window.ends_at = now + WINDOW_DURATION;
             window.written_count = 0;
@@ -131,7 +130,8 @@ impl AuditLog {
         let kind = if result.is_ok() { EventKind::Privileged } else { EventKind::Refusal };
         // The peer has no name, so it shares the rate limit of all such peers.
         if let Some(suppressed_count) = self.admit_event(None, kind) {
-            write(None, Some(address), request, result, suppressed_count);
+            let unknown_sender = None;
+            write(unknown_sender, Some(address), request, result, suppressed_count);
         }
     }
 
@@ -206,7 +206,7 @@ fn truncate_and_escape(bytes_max: usize, value: impl fmt::Display) -> String {
     writer.output
 }
 
-/// The origin of requests, with the log in which they are audited.
+/// A caller that sends requests, with the log in which they are audited.
 #[derive(Debug)]
 pub(crate) struct RequestSource {
     pub(super) audit: Arc<AuditLog>,
@@ -245,7 +245,7 @@ pub(crate) struct AuditedRequest {
     topic_names: Option<TopicNames>,
 }
 
-/// Which results of a request are logged, and as which type a [`Reply::Answer`] to it is decoded.
+/// Which results of a request are logged. The payload of a [`Reply::Answer`] is opaque, so this also names its type.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum LoggedResults {
     RefusalsOnly,
@@ -264,7 +264,7 @@ impl AuditedRequest {
         if self.logged_results == LoggedResults::RefusalsOnly {
             return None;
         }
-        let lookup_request = TopicNames::lookup_request(&request.clone().into())?;
+        let lookup_request = TopicNames::lookup_request(&RemoteRequest::from(request.clone()))?;
         let topic_names = TopicNames::default();
         self.topic_names = Some(topic_names.clone());
         Some((lookup_request, topic_names))
@@ -365,8 +365,8 @@ impl Description {
 }
 
 fn describe(request: &Request) -> Description {
-    // Requests with data are frequent and large, so they are neither cloned nor decoded. `Ask` is a produce or a fetch, and
-    // `Direction::Write` marks a batch of produces. Such a batch needs no search for deletions, because the node refuses them.
+    // Requests with data are frequent and large, so they are neither cloned nor decoded. `Once` is a command in a session,
+    // and `Ask` is a produce or a fetch. `Direction::Write` marks a batch of produces, in which the node refuses deletions.
     if matches!(request, Request::Propose(Proposal::Command(_) | Proposal::Once { .. })) {
         Description::ordinary(COMMAND_DESCRIPTION)
     } else if matches!(request, Request::Query { .. }) {
@@ -374,7 +374,7 @@ fn describe(request: &Request) -> Description {
     } else if matches!(request, Request::Ask { .. }) || request.direction() == Some(Direction::Write) {
         Description::ordinary(RECORDS_DESCRIPTION)
     } else {
-        describe_decoded(request.clone().into())
+        describe_decoded(RemoteRequest::from(request.clone()))
     }
 }
 
@@ -432,7 +432,7 @@ fn describe_proposal(proposal: &Proposal) -> Description {
             Command::CreateTopic { spec, .. } => {
                 Description::privileged(format!("create topic {:?}", spec.name))
             }
-            // A raise that any client may propose is routine: each one that uses locks or watches asks for it once.
+            // A raise that needs no operator is routine: each client that uses locks or watches proposes it once.
             Command::SetFeatureLevel { .. } if Rank::needed_for_proposal(proposal) == Rank::Client => {
                 Description::ordinary("raise the feature level")
             }
@@ -476,7 +476,8 @@ fn describe_node_request(request: NodeRequest) -> Description {
             Description::privileged("list sessions")
         }
         NodeRequest::Access(_) => Description::ordinary("ask about access"),
-        // The process that signs certificates polls `Uncertified`. A `Preview` is part of a join, which has its own event.
+        // Enrollment is how a node joins with a token. The process that signs certificates polls `Uncertified`. A `Preview` is
+        // part of a join, which has its own event.
         NodeRequest::Enroll(EnrollmentRequest::Uncertified | EnrollmentRequest::Preview(_)) => {
             Description::ordinary("read the joins")
         }

@@ -64,9 +64,9 @@ pub(crate) enum RemoteRequest {
     /// Write the flight recording to a file.
     WriteFlight,
     Node(NodeRequest),
-    /// A request of a later release.
+    /// A request that only a later release can decode.
     Unknown,
-    /// Something that no caller may send, such as the result of a job.
+    /// One of the node's internal inputs, such as the result of a job, which no caller may send.
     Illegal,
 }
 
@@ -97,13 +97,13 @@ pub(crate) enum NodeRequest {
     Health,
     /// Like `Health`, but also build a snapshot if the state has changed since the last one.
     Snapshot,
-    /// Return the lineage, which a client checks before any other request.
+    /// Return the lineage (the cluster's ID and its generation), which a client checks before any other request.
     Lineage,
     /// A request about join tokens.
     Enroll(EnrollmentRequest),
     /// Reply as soon as this index is applied.
     AwaitApplied(LogIndex),
-    /// A request about the export with this ID.
+    /// A request about the export with this ID, which reads the state for a backup.
     Export(u64, ExportRequest),
     /// Limit the scrub to this many bytes per second.
     ScrubRate(u64),
@@ -120,7 +120,7 @@ pub(crate) enum NodeRequest {
     Moves,
     /// Change the replication factor of a topic. The reply is [`Reply::Done`](crate::node::Reply::Done), or the refusal of a metadata command.
     SetFactor(FactorChange),
-    /// Return the size of the hash ring, with a linearizable read.
+    /// Return the size of the hash ring in virtual nodes, with a linearizable read.
     VirtualNodes,
 }
 
@@ -132,7 +132,7 @@ pub(crate) enum AccessQuery {
     /// A page of the selected sessions, beginning at this session ID. Only the leader answers it, with a linearizable read,
     /// because only the leader knows the current cluster time.
     Sessions(SessionSelector, LogIndex),
-    /// Whether this node has seen a caller with the name or the certificate that this revocation names.
+    /// Whether this node has seen a caller with this name or certificate. The query revokes nothing.
     HasSeen(access::Revocation),
     /// The names of topics, for the audit log.
     TopicNames(Vec<TopicId>),
@@ -179,13 +179,13 @@ pub(crate) enum NodeReply<'a> {
 /// A proposal that is not in the log yet, with its sender.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) struct Submitted {
-    /// `None` if the proposal was forwarded by a follower that did not know yet that access control is in use.
+    /// `None` if a follower has forwarded the proposal before it learned that access control is enabled.
     pub(crate) sender: Option<Arc<Sender>>,
     pub(crate) proposal: Proposal,
 }
 
 impl RemoteRequest {
-    /// Returns whether this request changes the cluster's state, so that a node must first check that it accepts changes.
+    /// Returns whether this request changes the cluster's state. A node must check that it accepts changes before it serves one.
     ///
     /// Returns `false` for a proposal, because the leader makes that check when it admits the proposal.
     pub(crate) fn changes_cluster(&self) -> bool {

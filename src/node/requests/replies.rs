@@ -15,9 +15,9 @@
 //! remaining replies are due immediately, but the driver first serves the disk, peers and other callers. Status
 //! requests have priority, because operators send them to overloaded nodes.
 //!
-//! The answers to commands are produced when the commands are applied, so they cannot wait for a turn. Instead, after
-//! [`COMMAND_ANSWER_BYTES_MAX`] in one turn, callers receive the reply that the outcome is unknown. A client with a session
-//! then retries.
+//! The state machine produces the answer to a command when it applies the command, so that reply cannot be deferred. Instead,
+//! after [`COMMAND_ANSWER_BYTES_MAX`] in one turn, callers receive the reply that the outcome is unknown. A client with a
+//! session then retries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -43,11 +43,16 @@ pub(in crate::node) struct Query {
     pub(in crate::node) sender: Arc<Sender>,
     #[serde(serialize_with = "payload::plain")]
     pub(in crate::node) bytes: Bytes,
-    /// `Some` if this is a long poll that has waited and now runs again. It has missed no change up to this index.
+    /// For a repeated long poll, the index up to which it has missed no change.
     pub(in crate::node) seen: Option<LogIndex>,
 }
 
 impl Query {
+    /// Returns whether this is a long poll that has waited for a change, and now runs again.
+    fn is_repeated(&self) -> bool {
+        self.seen.is_some()
+    }
+
     /// Adds this query's caller and `seen` index to the context that all queries share.
     pub(in crate::node) fn complete_context(&self, context: QueryContext) -> QueryContext {
         QueryContext { seen: self.seen, caller: Some(self.sender.principal), ..context }
@@ -63,7 +68,7 @@ pub(in crate::node) enum ReadRequest {
     Policy,
     /// A request of this sender about access.
     Access(Arc<Sender>, AccessQuery),
-    /// The applied index.
+    /// The applied index, once it has reached the index that the caller waits for.
     Applied,
     /// The complete metadata.
     Metadata,
@@ -76,7 +81,7 @@ pub(in crate::node) enum ReadRequest {
     VirtualNodes,
     /// Status of the node.
     Status,
-    /// Request whose answer is already known.
+    /// Request whose reply is ready, and only waits to be sent.
     Answered(Box<Reply>),
     /// Committed entries.
     Entries {
@@ -120,21 +125,21 @@ pub(in crate::node) struct RepeatedQueries {
 
 impl RepeatedQueries {
     pub(in crate::node) fn on_queued(&mut self, query: &Query) {
-        if query.seen.is_some() {
+        if query.is_repeated() {
             self.backlog.requests += 1;
             self.backlog.bytes += query.bytes.len();
         }
     }
 
     pub(in crate::node) fn on_dequeued(&mut self, query: &Query) {
-        if query.seen.is_some() {
+        if query.is_repeated() {
             self.backlog.requests -= 1;
             self.backlog.bytes -= query.bytes.len();
         }
     }
 }
 
-/// Requests that can be answered, and the limits on their answers.
+/// The queue of requests that can be answered, and the bytes of replies in this turn.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Replies {
     /// Status requests, which are answered before those in `queued`.
@@ -142,6 +147,7 @@ pub(in crate::node) struct Replies {
     queued: VecDeque<(RequestId, ReadRequest)>,
     /// Bytes of the requests in `queued`.
     queued_bytes: usize,
+    /// The repeated queries in `queued`.
     pub(in crate::node) repeated: RepeatedQueries,
     /// Bytes of replies to read-only requests in this turn.
     pub(in crate::node) reply_bytes: usize,
@@ -164,7 +170,8 @@ impl Replies {
     /// Queues a request that can be answered.
     pub(in crate::node) fn push(&mut self, id: RequestId, request: ReadRequest) {
         if matches!(request, ReadRequest::Status) {
-            return self.status_requests.push_back(id);
+            self.status_requests.push_back(id);
+            return;
         }
         self.queued_bytes += request.query_bytes();
         if let ReadRequest::State(query) = &request {
@@ -190,7 +197,7 @@ impl Replies {
         Backlog { requests: self.queued.len(), bytes: self.queued_bytes }
     }
 
-    /// Returns whether the limits allow `request` in addition to `total_backlog`, the node's backlog of reads in all of its queues.
+    /// Returns whether the limits allow `request` in addition to `total_backlog`, the reads in all queues of the node.
     pub(in crate::node) fn has_capacity(
         &self,
         request: &ReadRequest,

@@ -11,6 +11,8 @@
 //! | [`barrier`](Lease::barrier) | the expected number of participants has arrived |
 //! | [`register`](Lease::register) | its entry exists |
 //!
+//! The key of a participant is its *entry*, which the sans-IO client calls a [`Place`].
+//!
 //! When a client fails, its session expires, its keys are deleted, and the next participant proceeds.
 
 use core::time::Duration;
@@ -78,7 +80,7 @@ pub struct LockGuard {
     key_guard: QueueKeyGuard,
     /// The fencing token: the log index at which the key was created.
     token: LogIndex,
-    /// The guard's lease, which is also lost when the guard's key is deleted.
+    /// A clone of `key_guard.lease` that is also lost when the guard's key is deleted.
     lease: Lease,
     /// Task that watches the key.
     key_watcher: AbortHandle,
@@ -153,10 +155,10 @@ impl LockGuard {
             |operation| Transaction::new().when(key.clone(), Test::CreatedAt(self.token)).then(operation);
         // `hold` writes an ephemeral key, which belongs to the session.
         let update = if_still_held(Operation::hold(key.clone(), value));
-        let transacted = session.transact_prefixed(&update).await.map_err(expired_as_lease_lost)?;
-        match &transacted.outcomes[..] {
+        let update_result = session.transact_prefixed(&update).await.map_err(expired_as_lease_lost)?;
+        match &update_result.outcomes[..] {
             // The key was overwritten, and still belonged to the session.
-            [Outcome::Put(Some(previous_entry))] if is_queue_entry(previous_entry) => return Ok(()),
+            [Outcome::Put(Some(overwritten))] if is_queue_entry(overwritten) => return Ok(()),
             // The key had been detached from its session, so another client may hold the lock. The write has attached it
             // again, so delete it.
             [Outcome::Put(_)] => {
@@ -267,9 +269,9 @@ impl Lease {
     ///
     /// # Errors
     ///
-    /// Returns [`ClientError::LeaseLost`] if the lease is lost while waiting, and [`ClientError::NotFree`] if the
-    /// timeout of the lease expires. Returns [`Rejection::Denied`] if the client loses its access while it waits. Otherwise fails like
-    /// [`ClientSession::transact`](crate::quic::ClientSession::transact).
+    /// Returns [`ClientError::LeaseLost`] if the lease is lost while waiting, and [`ClientError::NotFree`] if the wait
+    /// exceeds the limit of [`with_timeout`](Self::with_timeout). Returns [`Rejection::Denied`] if the client loses its access
+    /// while it waits. Otherwise fails like [`ClientSession::transact`](crate::quic::ClientSession::transact).
     pub async fn lock(&self, name: &str) -> Result<LockGuard, ClientError> {
         self.enter_queue(Queue::Lock, name, Rule::First, NO_VALUE).await
     }
@@ -377,8 +379,9 @@ impl Lease {
         let session = self.session();
         let add_entry_transaction = key_guard.place.entry(value);
         let result = session.transact_prefixed(&add_entry_transaction).await;
-        // A denied command has written no key.
-        key_guard.is_released = result.as_ref().is_err_and(|error| error.denial().is_some());
+        // A denied transaction has written no key. After any other error, the key may exist.
+        let is_denied = result.as_ref().is_err_and(|error| error.denial().is_some());
+        key_guard.is_released = is_denied;
         // The token is the log index of the transaction.
         let token = result?.at;
         key_guard.place.entered(token);
@@ -394,9 +397,10 @@ impl Lease {
     ///
     /// Fails like [`ClientSession::transact`](crate::quic::ClientSession::transact).
     pub async fn set_description(&self, text: impl Into<Bytes>) -> Result<(), ClientError> {
-        let key = system::description(self.session().id());
+        let description_key = system::description(self.session().id());
         // The key is ephemeral, so it ends with the lease.
-        self.session().transact_prefixed(&Transaction::new().then(Operation::hold(key, text))).await?;
+        let put_ephemeral = Operation::hold(description_key, text);
+        self.session().transact_prefixed(&Transaction::new().then(put_ephemeral)).await?;
         Ok(())
     }
 }
@@ -431,8 +435,8 @@ impl Client {
                 None => None,
             };
             let is_first = places.is_empty();
-            let holds = is_first || are_all_shared_so_far;
-            places.push(LockPlace { holds, is_shared, token: entry.created.value(), description });
+            let is_holder = is_first || are_all_shared_so_far;
+            places.push(LockPlace { holds: is_holder, is_shared, token: entry.created.value(), description });
         }
         Ok(places)
     }
@@ -495,7 +499,7 @@ impl Client {
         self.namespace.name(name)
     }
 
-    /// Returns the keys and entries of a queue's participants, oldest first.
+    /// Returns the keys and stored values of a queue's participants, oldest first.
     pub(super) async fn read_queue(
         &self,
         queue: Queue,

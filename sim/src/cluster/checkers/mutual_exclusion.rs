@@ -1,4 +1,4 @@
-//! Dijkstra 1965, mutual exclusion: a queue admits only the participants that its rule allows. (Ours: beyond plain locks.)
+//! (Ours) Mutual exclusion (Dijkstra 1965), extended to shared locks, semaphores and barriers.
 //!
 //! Locks, elections, semaphores and barriers (the *recipes*) are queues of keys. The key of a participant is its *entry*. A
 //! participant that the queue's [`GrantRule`] lets proceed becomes a *holder*.
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use rivven_cluster::client::{RECIPE_PREFIX, Rule as GrantRule};
 use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::kv::{Entry, Operation, Range, Transaction};
+use rivven_cluster::kv::{self, Operation, Range, Transaction};
 use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
@@ -61,7 +61,7 @@ struct QueueEntry<'a> {
 const SHARED_KEY_SUFFIX: &[u8] = b"shared";
 
 /// Returns the entries of all queues, by their fencing tokens.
-fn queue_entries(changes: &[Change<Entry>]) -> SortedMap<LogIndex, QueueEntry<'_>> {
+fn queue_entries(changes: &[Change<kv::Entry>]) -> SortedMap<LogIndex, QueueEntry<'_>> {
     let mut entries = SortedMap::new();
     for change in changes.iter().filter(|change| change.key.starts_with(RECIPE_PREFIX.as_bytes())) {
         let Some(stored_value) = change.after.as_ref().or(change.before.as_ref()) else { continue };
@@ -69,7 +69,8 @@ fn queue_entries(changes: &[Change<Entry>]) -> SortedMap<LogIndex, QueueEntry<'_
         if stored_value.session.is_some() {
             let is_deletion = change.after.is_none();
             let entry = QueueEntry { key: &change.key, deletion_index: is_deletion.then_some(change.at) };
-            entries.insert(stored_value.created, entry);
+            let token = stored_value.created;
+            entries.insert(token, entry);
         }
     }
     entries
@@ -94,8 +95,8 @@ fn check_log_order(tenure: &Tenure, entries: &SortedMap<LogIndex, QueueEntry<'_>
             **token <= index && entry.deletion_index.is_none_or(|deletion_index| index < deletion_index)
         })
     };
-    // The holder has proceeded before its own entry was deleted, which bounds the index of the state that let it proceed.
     let own_entry = entries.get(&tenure.token);
+    // The state that let the holder proceed still had its entry, so that state precedes the entry's deletion.
     let grant_index_max = match own_entry.and_then(|entry| entry.deletion_index) {
         Some(deletion_index) => LogIndex::new(deletion_index.value() - 1).min(tenure.proceeded_by_index),
         None => tenure.proceeded_by_index,
@@ -103,7 +104,8 @@ fn check_log_order(tenure: &Tenure, entries: &SortedMap<LogIndex, QueueEntry<'_>
     let entries_ahead = || entries_at(grant_index_max).filter(|(token, _)| **token < tenure.token);
     let exclusive_count =
         entries_ahead().filter(|(_, entry)| !entry.key.ends_with(SHARED_KEY_SUFFIX)).count();
-    if own_entry.is_none() || !admits(tenure.grant_rule, entries_ahead().count(), exclusive_count) {
+    let was_never_queued = own_entry.is_none();
+    if was_never_queued || !admits(tenure.grant_rule, entries_ahead().count(), exclusive_count) {
         let tokens_ahead: Vec<&LogIndex> = entries_ahead().map(|(token, _)| token).collect();
         return broken(
             Rule::MutualExclusion,
@@ -139,7 +141,7 @@ impl MutualExclusion {
     /// Returns the number of holders whose entries were deleted at the end of a session.
     pub fn count_handovers(
         &self,
-        changes: &[Change<Entry>],
+        changes: &[Change<kv::Entry>],
         session_end_indexes: &BTreeSet<LogIndex>,
     ) -> usize {
         let entries = queue_entries(changes);
@@ -153,7 +155,7 @@ impl MutualExclusion {
     /// `try_excuse(time)` returns whether a clock fault may have ended a lease early at that time, and counts the exemption.
     pub fn check(
         &self,
-        changes: &[Change<Entry>],
+        changes: &[Change<kv::Entry>],
         last_read_index: LogIndex,
         try_excuse: &mut dyn FnMut(Duration) -> bool,
     ) -> Verdict {
@@ -191,8 +193,8 @@ impl MutualExclusion {
         let overlapping: Vec<&Tenure> = self.tenures.iter().filter(overlaps).collect();
         let exclusive_count =
             overlapping.iter().filter(|other| other.grant_rule != GrantRule::Shared).count();
-        let is_empty_tenure = tenure.began_ns == tenure.ended_ns;
-        if is_empty_tenure || admits(tenure.grant_rule, overlapping.len(), exclusive_count) {
+        let never_relied_on_entry = tenure.began_ns == tenure.ended_ns;
+        if never_relied_on_entry || admits(tenure.grant_rule, overlapping.len(), exclusive_count) {
             return Ok(());
         }
         broken(
@@ -211,8 +213,8 @@ mod tests {
     }
 
     /// The key with this token and mode is created, or deleted at an index.
-    fn change(token: u64, mode: &str, deleted: Option<u64>) -> Change<Entry> {
-        let entry = Entry {
+    fn change(token: u64, mode: &str, deleted: Option<u64>) -> Change<kv::Entry> {
+        let entry = kv::Entry {
             value: Bytes::new(),
             created: index(token),
             modified: index(token),

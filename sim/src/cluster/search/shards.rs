@@ -10,7 +10,7 @@
 //! For a long sweep, build with `cargo build --profile dist -p rivven-sim`. The build is slower, but the binary in
 //! `target/dist` uses link-time optimization and needs less CPU time per seed.
 //!
-//! With GNU parallel, and one SSH host per line in the file `hosts`:
+//! With GNU parallel, and one SSH host per line in the file `hosts` (exit code 1 is a finding, which `merge` reports):
 //!
 //! ```sh
 //! cargo build --release --bin rivven-sim && cp target/release/rivven-sim .
@@ -47,7 +47,7 @@ pub struct Shard {
     pub summary: Summary,
 }
 
-/// Contents of a saved file. `S` is a `&Shard` for writing, and raw JSON for reading until the format is checked.
+/// Contents of a saved file. `S` is `&Shard` for writing. For reading it is raw JSON, so that `trace_format` is checked first.
 #[derive(Deserialize, Serialize)]
 struct ShardFile<S> {
     /// The [`TRACE_FORMAT`] of the build that wrote the file.
@@ -122,7 +122,7 @@ impl Shard {
         shard_count
     }
 
-    /// Returns the configuration of the whole sweep, with fixed values for the settings in which its shards differ.
+    /// Returns the configuration of the whole sweep. Its shards may differ in `shard` and `jobs`, so those get fixed values.
     fn sweep_config(&self) -> SweepConfig {
         SweepConfig { shard: UNSHARDED, jobs: 1, ..self.order.clone() }
     }
@@ -134,7 +134,7 @@ impl Shard {
     }
 }
 
-/// Merges all shards of one sweep.
+/// Merges all shards of one sweep. Returns its configuration, its results, and the sum of the shards' wall-clock times.
 ///
 /// # Errors
 ///

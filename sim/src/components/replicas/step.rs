@@ -1,4 +1,7 @@
 //! One random step, with a probability for each kind of event.
+//!
+//! A *view* is a version of the partition's metadata. As in Kafka, a node *registers* with the controller after each start, and
+//! may lead only while it is not *fenced*. A [`Mark`] counts how often a run has covered a rare situation.
 
 use core::time::Duration;
 
@@ -31,7 +34,7 @@ impl World {
         let host_index = below(&mut self.rng, self.hosts.len());
         let needs_unclean_election =
             self.allows_unclean_elections && self.partition_metadata().leader.is_none();
-        // Each number has a probability of 1%. If a guard fails, the next matching arm applies, which may be the empty last one.
+        // Each number has a probability of 1%. If a guard fails, the next arm with that number applies, or else nothing happens.
         match self.rng.below(100) {
             0..=10 if needs_unclean_election => self.elect_uncleanly(host_index),
             0..=10 => self.produce_at_random(host_index),
@@ -77,6 +80,7 @@ impl World {
                 1 | 2 => Acks::Leader,
                 _ => Acks::All,
             };
+            // One or two records: `between` excludes its upper bound.
             let record_count = self.rng.between(1, 3);
             let timeout = Duration::from_millis(self.rng.between(100, 3000));
             self.produce(host_index, acks, record_count, timeout);
@@ -96,11 +100,12 @@ impl World {
         self.last_record_value += record_count;
         let values: Vec<u64> = (first_value..=self.last_record_value).collect();
         let request_id = RequestId::new(self.last_record_value);
+        let deadline = self.now + timeout;
         let records: Bytes = values.iter().flat_map(|value| value.to_le_bytes()).collect();
         replica.produce(Produce {
             request: request_id,
             acks,
-            until: self.now + timeout,
+            until: deadline,
             count: u32::try_from(record_count).expect("a few"),
             // The producer is not idempotent.
             stamp: None,
@@ -120,8 +125,7 @@ impl World {
         self.send(Packet::Fetch { from: host_index, to: host_index_of(leader), fetch });
     }
 
-    /// Delivers a random message. In one of five cases the message also stays in flight and arrives again, and one in
-    /// twenty is lost. Some messages are also copied, and the copy arrives much later.
+    /// Delivers or loses a random message. A *duplicate* may stay in flight, and a *delayed copy* may arrive much later.
     fn deliver_random_packet(&mut self) {
         if self.rng.chance(1, 20)
             && let Some(packet) = self.take_delayed_copy()
@@ -204,7 +208,8 @@ impl World {
             host.answered_fetch_epochs.insert(follower, fetch.leader_epoch);
         }
         let logs_match = matches!(response.answer, Answer::Matches { .. });
-        let records = if logs_match { host.log.read(fetch.at.value(), records_max) } else { Vec::new() };
+        let fetch_offset = fetch.at.value();
+        let records = if logs_match { host.log.read(fetch_offset, records_max) } else { Vec::new() };
         self.send(Packet::Fetched { to: follower_index, fetched: response, records });
         self.drain(leader_index);
     }
@@ -212,13 +217,13 @@ impl World {
     fn deliver_fetch_response(&mut self, follower_index: usize, response: &Fetched, batches: Vec<Batch>) {
         let host = &mut *self.hosts[follower_index];
         let Some(replica) = &mut host.replica else { return };
-        let is_accepted = replica.fetched(response, batches);
+        let was_applied = replica.fetched(response, batches);
         // If the follower's log now ends in another epoch, it has changed since the fetch, and the response is stale.
         if let Some(last_record) = host.log.records.last()
             && let Some(last_epoch_at_fetch) = response.fetch.last_epoch
             && last_record.epoch != last_epoch_at_fetch
         {
-            assert!(!is_accepted, "a response for another log is used");
+            assert!(!was_applied, "a response for another log is used");
         }
         self.drain(follower_index);
     }
@@ -234,18 +239,19 @@ impl World {
         let host = &mut *self.hosts[host_index];
         let Some(replica) = &mut host.replica else { return };
         match host.pending_sync.take() {
-            Some(PendingSync { mark, log, high_watermark }) => {
+            Some(PendingSync { mark: synced_offsets, log, high_watermark }) => {
                 host.synced_log = log;
                 host.stored_high_watermark = high_watermark;
-                replica.written(mark);
+                replica.written(synced_offsets);
                 let synced_end = host.synced_log.end();
                 let node = host.node;
                 self.print_event(|| format!("  node {node} has synced up to {synced_end}"));
             }
             None if host.is_dirty => {
                 let high_watermark = replica.high_watermark().value();
+                let offsets_to_sync = replica.mark();
                 host.pending_sync =
-                    Some(PendingSync { mark: replica.mark(), log: host.log.clone(), high_watermark });
+                    Some(PendingSync { mark: offsets_to_sync, log: host.log.clone(), high_watermark });
                 host.is_dirty = false;
             }
             None => {}
@@ -257,7 +263,8 @@ impl World {
     fn apply_random_view(&mut self, host_index: usize) {
         let applied_view_index = self.hosts[host_index].applied_view_index;
         let unapplied_count = self.latest_view_index() - applied_view_index;
-        if unapplied_count == 0 || self.hosts[host_index].node_epoch.is_none() {
+        let is_registered = self.hosts[host_index].node_epoch.is_some();
+        if unapplied_count == 0 || !is_registered {
             return;
         }
         let skipped_count = below(&mut self.rng, unapplied_count);
@@ -376,6 +383,7 @@ impl World {
         let is_below_min_in_sync = view.partition.in_sync.len() < view.min_in_sync;
         if self.try_cancel_reassignment() {
             self.marks.add(Mark::Cancelled, 1);
+            // Below `min_in_sync`, the replicas that the cancellation removes may be the only ones with all committed records.
             if is_below_min_in_sync {
                 self.has_discarded_replicas = true;
             }
@@ -397,8 +405,8 @@ impl World {
     /// Changes the topic's `min_in_sync`, or perhaps begins the graceful shutdown of a node.
     fn reconfigure_or_shut_down(&mut self, host_index: usize) {
         if self.rng.chance(1, 4) {
-            let min_in_sync =
-                self.rng.between(self.min_in_sync_floor.into(), u64::from(REPLICATION_FACTOR) + 1);
+            let exclusive_max = u64::from(REPLICATION_FACTOR) + 1;
+            let min_in_sync = self.rng.between(self.min_in_sync_floor.into(), exclusive_max);
             self.try_set_min_in_sync(u16::try_from(min_in_sync).expect("a few"));
             return;
         }
@@ -407,8 +415,8 @@ impl World {
         if node_metadata.state != NodeState::Active {
             return;
         }
-        let shutdown =
-            Command::BeginShutdown { node, epoch: node_metadata.epoch, seen: node_metadata.changed };
+        let expected_version = node_metadata.changed;
+        let shutdown = Command::BeginShutdown { node, epoch: node_metadata.epoch, seen: expected_version };
         if self.rng.chance(1, 3) {
             let _ = self.commit_metadata(shutdown);
         }

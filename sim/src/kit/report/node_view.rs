@@ -31,7 +31,7 @@ pub enum Role {
     Running,
 }
 
-/// State of a node. Numbers are -1 if they do not apply.
+/// State of a node. A number that does not apply to the node is -1.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct NodeView {
     /// Role of the node.
@@ -83,8 +83,7 @@ impl NodeView {
     #[must_use]
     pub fn from_node<S: StateMachine>(node: &Node<S>) -> NodeView {
         let mut node_view = NodeView { text: String::new(), ..NodeView::down() };
-        let soft_state = node.standing();
-        match soft_state {
+        match node.standing() {
             None => node_view.text.push_str("belongs to no cluster yet"),
             Some(soft_state) => node_view.set_soft_state(soft_state),
         }
@@ -136,11 +135,11 @@ impl NodeView {
                 continue;
             }
             let is_leader = replica.leads().is_some();
-            let leader_prefix = if is_leader { "leads " } else { "" };
+            let role_text = if is_leader { "leads " } else { "" };
             let in_sync: Vec<String> = partition_metadata.in_sync.iter().map(ToString::to_string).collect();
             let _ = write!(
                 self.text,
-                "\n{partition}: {leader_prefix}epoch {}, high watermark {high_watermark}, log {} to {}, in sync {}",
+                "\n{partition}: {role_text}epoch {}, high watermark {high_watermark}, log {} to {}, in sync {}",
                 partition_metadata.leader_epoch,
                 log.start,
                 log.end,

@@ -18,7 +18,8 @@ use crate::kit::faults::Fault;
 use crate::kit::record::Record;
 use crate::kit::runtime::MICROSECOND;
 
-/// Stands in for the sender of a reply to a client, because the client's result does not name the node that has replied.
+/// The sender in the [`MessageKey`] of a reply to a client, because the client's result does not name the node that has replied.
+/// The choice of the lane is arbitrary.
 const ANY_NODE: Lane = Lane::World;
 
 const MICROS_PER_SECOND: u64 = 1_000_000;
@@ -115,13 +116,13 @@ pub(super) struct MessageKey {
     from: Lane,
     to: Lane,
     /// Between nodes of a cluster, the hash of the bytes. For a client's request and its reply, the ID of the request.
-    /// For [other protocols](super::in_words), the number that the caller has assigned.
+    /// For [other protocols](super::in_words), an ID that the caller has assigned.
     number: u64,
 }
 
 impl MessageKey {
-    pub(super) fn new(from: Lane, to: Lane, number: u64) -> MessageKey {
-        MessageKey { from, to, number }
+    pub(super) fn new(from: Lane, to: Lane, message_id: u64) -> MessageKey {
+        MessageKey { from, to, number: message_id }
     }
 }
 
@@ -164,7 +165,7 @@ impl Picture {
         }
     }
 
-    /// Returns the number of all events, including those that are not kept.
+    /// Counts all events, including those that were dropped.
     #[must_use]
     pub fn event_count(&self) -> usize {
         self.first_event_number + self.events.len()
@@ -194,8 +195,8 @@ impl Picture {
         match record {
             // These records say what the network does with a message. Arrows are drawn from outputs and inputs instead.
             Record::Datagram { .. } | Record::Message { .. } => {}
-            Record::Start { node, process, refused: refusal_reason } => {
-                let text = match refusal_reason {
+            Record::Start { node, process, refused: failure_reason } => {
+                let text = match failure_reason {
                     None => format!("process {process} starts"),
                     Some(reason) => format!("process {process} does not start: {reason}"),
                 };
@@ -207,7 +208,7 @@ impl Picture {
                 self.push_event(at_micros, Lane::Node(*node), Kind::Timeout, text);
             }
             Record::Output { node, output } => self.add_output(at_micros, *node, output),
-            Record::Fault { id, fault, begins } => self.add_fault(at_micros, *id, fault, *begins),
+            Record::Fault { id, fault, begins: is_start } => self.add_fault(at_micros, *id, fault, *is_start),
             Record::Outcome { client, operation, outcome } => {
                 let text = format!("command {operation}: {outcome}");
                 self.push_event(at_micros, Lane::Client(*client), Kind::Outcome, text);
@@ -321,7 +322,7 @@ impl Picture {
 
     /// Adds an event, and returns its number.
     pub(super) fn push_event(&mut self, at_micros: u64, lane: Lane, kind: Kind, text: String) -> usize {
-        // Keep the events in order. A destructor that runs outside of the simulation sees the time 0.
+        // Time must not go back, although a destructor that runs outside of the simulation reports the time 0.
         let at_micros = at_micros.max(self.last_event_micros());
         if self.events.len() == self.events_max {
             self.events.pop_front();
@@ -331,6 +332,7 @@ impl Picture {
         self.first_event_number + self.events.len() - 1
     }
 
+    /// Begins an arrow at the event that sends a message. It stays open until the message arrives.
     pub(super) fn begin_arrow(&mut self, send_event_number: usize, key: MessageKey) {
         self.open_arrows.entry(key).or_default().push_back(self.arrows.len());
         self.arrows.push(Arrow { send_event_number, receiver: key.to, end: ArrowEnd::Open });

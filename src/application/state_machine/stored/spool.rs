@@ -26,8 +26,6 @@ pub(super) const COPY_FILE: &str = "state.copy";
 const PROGRESS_FILE: &str = "state.progress";
 const TEMPORARY_PROGRESS_FILE: &str = "state.progress.new";
 /// Number of appended bytes after which the progress is saved. It bounds what a restart has to fetch again.
-///
-/// The simulator can lower it with a [`Knob`].
 const UNSAVED_BYTES_MAX: usize = 16 * 1024 * 1024;
 const LENGTH_PREFIX_BYTES: usize = 8;
 
@@ -61,10 +59,10 @@ pub(super) enum Verification {
     Damaged,
 }
 
-/// The progress of a spool. Its encoding is the content of `state.progress`.
+/// What a spool contains, and how far it is written and read. The serialized fields are the content of `state.progress`.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct Spool {
-    /// Revision of the state that is being copied.
+    /// Revision of the state that is being copied: the number and the hash of the calls that have produced it.
     pub(super) revision: Revision,
     /// Version of the state machine at that revision.
     pub(super) version: u16,
@@ -75,7 +73,7 @@ pub(super) struct Spool {
     pub(super) content: SpoolContent,
     /// End of the chunks that have been appended.
     pub(super) end: Cursor,
-    /// The revision of the node's snapshot when the last chunk arrived. `None` while the spool is incomplete.
+    /// `None` until the last chunk arrives. Then, the revision of the Raft snapshot that the node had at that time.
     pub(super) completed_for_snapshot: Option<Revision>,
     /// Bytes that were appended since the progress was last saved.
     #[serde(skip)]
@@ -143,6 +141,7 @@ impl Spool {
         Ok(directory.length(COPY_FILE)?.is_some_and(|file_length| file_length >= self.end.offset))
     }
 
+    /// Appends rows as one chunk, with a length prefix and a checksum.
     pub(super) fn append_rows(&mut self, directory: &dyn Directory, chunk: &RowsChunk) -> io::Result<()> {
         let encoded = encode_checksummed(chunk);
         let length_prefix = len_u64(&encoded).to_le_bytes();
@@ -151,6 +150,7 @@ impl Spool {
         Ok(())
     }
 
+    /// Appends bytes as they are. They are not durable until the progress is saved.
     pub(super) fn append_chunk(&mut self, directory: &dyn Directory, chunk: &[u8]) -> io::Result<()> {
         directory.write(COPY_FILE, self.end.offset, chunk)?;
         self.end.advance(chunk);
@@ -160,6 +160,7 @@ impl Spool {
 
     /// Syncs the copy and replaces the progress file atomically, if the spool is complete or has grown enough.
     pub(super) fn save_progress_if_due(&mut self, directory: &dyn Directory) -> io::Result<()> {
+        // `Knob::or` returns the default, unless the simulator has lowered the limit.
         let is_due = self.is_complete() || self.unsaved_bytes >= Knob::UnsyncedBytes.or(UNSAVED_BYTES_MAX);
         if !is_due {
             return Ok(());
@@ -175,8 +176,8 @@ impl Spool {
     /// Reads the next chunk back. Once all are read, compares their checksum with that of the appended chunks.
     pub(super) fn verify_next_chunk(&mut self, directory: &dyn Directory) -> io::Result<Verification> {
         if self.verified.offset == self.end.offset {
-            // The offsets are equal, so this compares the checksums.
-            return Ok(if self.verified == self.end { Verification::Intact } else { Verification::Damaged });
+            let checksums_match = self.verified.checksum == self.end.checksum;
+            return Ok(if checksums_match { Verification::Intact } else { Verification::Damaged });
         }
         let Some(chunk) = self.read_chunk_at(directory, self.verified.offset)? else {
             return Ok(Verification::Damaged);

@@ -12,8 +12,12 @@ use tokio::time::{sleep, timeout};
 
 /// Time after which a command says what it waits for.
 pub const NOTICE_DELAY: Duration = Duration::from_millis(1250);
-/// Time after which a command that reads checks that the leaders answer. Most commands have ended by then.
+/// Time after which a reading command probes the partition leaders. Most commands have ended by then.
 const PROBE_DELAY: Duration = Duration::from_millis(250);
+/// Time after which a leader that has not answered its probe counts as unresponsive.
+const PROBE_TIMEOUT: Duration = NOTICE_DELAY;
+/// Time between two checks for a partition without a leader.
+const LEADER_CHECK_INTERVAL: Duration = NOTICE_DELAY;
 
 /// Runs `work`. If it takes longer than [`NOTICE_DELAY`], prints once what it waits for.
 pub async fn with_stall_notice<T>(
@@ -74,8 +78,8 @@ impl NeededPartitions<'_> {
 
     /// Runs `read`, and prints a notice once if a partition cannot be read.
     ///
-    /// A slow read is no sign of a stall, because it also waits for new records and for the reader of the output. So this
-    /// probes the leaders once, and then watches the metadata.
+    /// A slow read is no sign of a stall, because it also waits for new records, and for whatever consumes the command's
+    /// output. So this method probes the leaders once, and then watches the metadata.
     pub async fn with_read_notice<T>(&self, read: impl Future<Output = T>) -> T {
         let detect_stall = async {
             sleep(PROBE_DELAY).await;
@@ -84,7 +88,7 @@ impl NeededPartitions<'_> {
                 return stall_cause;
             }
             loop {
-                sleep(NOTICE_DELAY).await;
+                sleep(LEADER_CHECK_INTERVAL).await;
                 if let Some(stall_cause) = self.describe_missing_leader() {
                     return stall_cause;
                 }
@@ -101,6 +105,7 @@ impl NeededPartitions<'_> {
         ))
     }
 
+    /// Describes the first partition whose ISR is smaller than its `min_in_sync`.
     fn describe_missing_replicas(&self) -> Option<String> {
         let topic = self.topic;
         let PartitionSummary { number, in_sync_count, min_in_sync, .. } =
@@ -126,7 +131,7 @@ impl NeededPartitions<'_> {
             let mut consumer =
                 Consumer::new(self.manager.clone(), self.topic, partition_number, StartAt::Earliest);
             probe_tasks.spawn(async move {
-                let has_timed_out = timeout(NOTICE_DELAY, consumer.offsets()).await.is_err();
+                let has_timed_out = timeout(PROBE_TIMEOUT, consumer.offsets()).await.is_err();
                 has_timed_out.then_some(Probe { leader, partition_number })
             });
         }

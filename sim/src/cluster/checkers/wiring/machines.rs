@@ -18,6 +18,8 @@ use crate::kit::rule::Rule;
 
 /// Most runs check only the snapshots whose index is a multiple of this.
 const SNAPSHOT_SAMPLE_INTERVAL: u64 = 4;
+/// Version of the state machine in a cluster that has recorded none.
+const INITIAL_MACHINE_VERSION: u16 = 1;
 
 impl Checkers {
     /// Checks the commands that `node` has applied.
@@ -70,15 +72,15 @@ impl Checkers {
             return;
         }
         let Ok((cluster_state, machine_bytes)) = ClusterState::restore(&snapshot.state) else { return };
-        if self.features.supports_latest_level(node)
-            && cluster_state.snapshot(machine_bytes) != snapshot.state
-        {
+        let survives_round_trip = || cluster_state.snapshot(machine_bytes) == snapshot.state;
+        if self.features.supports_latest_level(node) && !survives_round_trip() {
             self.record_violation(
                 Rule::Stored,
                 format!("node {node} saves a snapshot of which a restore loses a part"),
             );
         }
-        // The cluster state precedes the state machine's. Below the feature level `SYSTEM_KEYS`, it ends with the metadata.
+        // A snapshot is the cluster state, followed by the bytes of the state machine. Below the feature level `SYSTEM_KEYS`,
+        // the metadata is the last section of the cluster state.
         let cluster_bytes = &snapshot.state[..snapshot.state.len() - machine_bytes.len()];
         if cluster_state.metadata().feature_level() < SYSTEM_KEYS
             && !cluster_bytes.ends_with(&cluster_state.metadata_snapshot())
@@ -92,8 +94,8 @@ impl Checkers {
         if !self.expects_unreadable_state {
             return;
         }
-        // The `rules` are the name and the version of the state machine. A cluster that has recorded none runs version 1.
-        let version = cluster_state.rules().map_or(1, |rules| rules.version);
+        // The `rules` are the name and the version of the state machine.
+        let version = cluster_state.rules().map_or(INITIAL_MACHINE_VERSION, |rules| rules.version);
         // Releases are numbered from 1, so their count is the number of the latest one.
         let latest_release = app.releases();
         let mut machine = app.machine_of(latest_release);
@@ -123,7 +125,7 @@ impl Checkers {
         }
     }
 
-    /// Records the calls that a node has made to a state machine with a database.
+    /// Records the calls by which a node has changed a state machine with a database.
     pub(crate) fn record_database_calls<M: StateMachine>(&mut self, node: u64, process: &Node<Recorded<M>>) {
         let calls = process.state_machine().take_changes();
         if !self.one_cluster.is_foreign(node) {
@@ -139,7 +141,9 @@ impl Checkers {
         // While an executor task is pending, the restore may still be in progress.
         if has_database && process.pending_task().is_none() && machine.take_restored() {
             self.databases.allow_missing_state(node);
-            self.applied_commands.on_start(node, Some(process.machine_status().applied));
+            // As after the start of a process, the next command follows the restored state.
+            let restored_index = process.machine_status().applied;
+            self.applied_commands.on_start(node, Some(restored_index));
         }
     }
 
@@ -163,12 +167,12 @@ impl Checkers {
         self.applied_commands.adopt_database(database.index, resume_index);
     }
 
-    /// Checks that the journal of recent commands in a node's database exceeds its target size only by what the peers that
-    /// fetch its state need.
+    /// Checks the size of the journal, the recent commands in a node's database. It may exceed its target size only for peers
+    /// that are fetching the node's state.
     pub(crate) fn check_journal_size<M: StateMachine>(&mut self, node: u64, process: &Node<M>) {
-        if let Some(disk_state) = process.state_machine().stored()
+        if let Some(database) = process.state_machine().stored()
             && !process.lacks_state()
-            && let Some(excess_bytes) = disk_state.excess_journal_bytes()
+            && let Some(excess_bytes) = database.excess_journal_bytes()
         {
             let verdict = resources::check_journal(node, excess_bytes, process.health().state_bytes_sent);
             self.record_check(Rule::Resources, verdict);

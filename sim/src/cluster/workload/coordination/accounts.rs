@@ -1,8 +1,9 @@
 //! The accountant: a simulated client that uses every read and write of the key-value store on a few keys, its accounts.
 //!
-//! The store keeps a history (MVCC) from its first transaction on. Before that, its results have the log index 0.
+//! The store keeps a history (MVCC) from its first transaction on. Before that, its results have the log index 0. A client may
+//! add a prefix to all its keys. The checkers need each key as it is *in the store*, with that prefix.
 //!
-//! The closure of a [claim](Actor::claim) says whether a state of the model explains a result; `None` if it cannot tell.
+//! In a [check against the model](Actor::claim), the closure says whether a state explains the result; `None` if it cannot tell.
 //! Some calls are spelled `Type::method(…)`, because `tests/smoke/callers.rs` looks for that spelling.
 
 use bytes::Bytes;
@@ -37,16 +38,18 @@ struct SessionExpired;
 struct Accountant<'a> {
     actor: &'a Actor,
     keyspace: Keyspace,
-    /// The accounts as the program last saw them, and the index of that state.
     last_seen_accounts: SortedMap<Bytes, Entry>,
+    /// Log index of the state that `last_seen_accounts` shows.
     last_seen_index: LogIndex,
-    /// Whether the store is known to spare the keys of the recipes when a range around them is deleted.
+    /// Whether the store is known to keep the keys of the recipes when a range around them is deleted.
     spares_recipes: bool,
     /// Whether one of this accountant's transactions has succeeded.
     has_transacted: bool,
 }
 
-/// Works until its session ends. Sends no transaction before `first_transaction_at_ms`. `instance_id` is unique in the run.
+/// Runs an accountant until its session ends. It sends no transaction before `first_transaction_at_ms`.
+///
+/// `instance_id` is unique in the run, and makes the written values unique.
 pub(super) async fn run_accountant(
     actor: &Actor,
     client: &Client,
@@ -107,11 +110,11 @@ impl Accountant<'_> {
         self.last_seen_index = page.at;
     }
 
-    /// Draws a condition on an account. It mostly holds, unless another program has changed the account.
+    /// Draws a condition on an account. It mostly holds, unless another client has changed the account.
     fn random_condition(&self, key: &Bytes) -> Test {
-        // Of nine rolls, 8 guesses the version, 0 is meant to fail, and the others describe the account as last seen.
         let roll = self.actor.below(9);
-        if roll == 8 {
+        let guesses_version = roll == 8;
+        if guesses_version {
             return Test::Version(self.actor.below(3));
         }
         let is_meant_to_fail = roll == 0;
@@ -121,6 +124,7 @@ impl Accountant<'_> {
         if is_meant_to_fail {
             return Test::Absent;
         }
+        // These conditions hold for the account as it was last seen.
         match roll {
             1 => Test::Present,
             2 => Test::Value(entry.value.clone()),
@@ -230,8 +234,8 @@ impl Accountant<'_> {
         if is_in_session {
             actor.observe(Observation::Executed { session: session.id(), at: transaction_result.at });
         }
-        // `at` is the log index of the transaction.
-        actor.require(transaction_result.at > commit_index_before, &transaction_result);
+        let transaction_index = transaction_result.at;
+        actor.require(transaction_index > commit_index_before, &transaction_result);
         actor.observe(Observation::Transacted(self.keyspace.transacted_in_store(transaction_result)));
         Ok(page)
     }
@@ -262,10 +266,10 @@ impl Accountant<'_> {
         let actor = self.actor;
         let window = actor.linearization_window();
         let reads_past = self.has_seen_history() && actor.one_in(3);
-        let at = reads_past.then_some(self.last_seen_index);
+        let past_index = reads_past.then_some(self.last_seen_index);
         // A limit of two keys splits the accounts into several pages.
         let limit = if actor.one_in(3) { 2 } else { 100 };
-        let scan = Scan { range: self.keyspace.accounts_range(), limit, at };
+        let scan = Scan { range: self.keyspace.accounts_range(), limit, at: past_index };
         let Ok(page) = actor.call(self.keyspace.client.scan(scan)).await else { return };
         let range = self.keyspace.range_in_store(self.keyspace.accounts_range());
         let range_and_page = (range, self.keyspace.page_in_store(page.clone()));
@@ -274,7 +278,7 @@ impl Accountant<'_> {
                 Some(is_first_page_of(page, &state.entries(range)?))
             });
         }
-        // The page must also match the state at its own index, which it has only once the store keeps a history.
+        // The page must match the state at `page.at`. That index is 0 until the store keeps a history.
         actor.claim(When::At(page.at), range_and_page, |(range, page), state| {
             Some(!state.has_history || is_first_page_of(page, &state.entries(range)?))
         });
@@ -288,8 +292,9 @@ impl Accountant<'_> {
         let key = keyspace.random_account(actor);
         let key_in_store = keyspace.key_in_store(&key);
         let range_in_store = keyspace.range_in_store(keyspace.accounts_range());
-        let makes_mistakes = actor.shape().blunders;
-        if makes_mistakes && actor.one_in(3) {
+        // Stale reads occur only in the runs in which clients also send invalid requests.
+        let sends_invalid_requests = actor.shape().blunders;
+        if sends_invalid_requests && actor.one_in(3) {
             self.read_stale(key_in_store).await;
             return;
         }
@@ -330,7 +335,8 @@ impl Accountant<'_> {
 
     /// Reads a key from a random node, which answers with the state at the index that it has applied.
     async fn read_stale(&self, key: Bytes) {
-        let node = 1 + self.actor.below(self.actor.shape().nodes);
+        let node_count = self.actor.shape().nodes;
+        let node = 1 + self.actor.below(node_count);
         let address = Names::default().advertised_by(node).name();
         let request = Request::QueryStale { query: key.clone() };
         if let Ok(Reply::Answer { applied, answer }) = self.keyspace.client.request(&address, request).await
@@ -361,5 +367,6 @@ fn may_need_several_pages(account_count: usize) -> bool {
     const UNLIMITED: usize = usize::MAX;
     let page_keys_max = Knob::ScanKeys.or(UNLIMITED);
     let page_bytes_max = Knob::ScanBytes.or(UNLIMITED);
-    account_count > page_keys_max || page_bytes_max != UNLIMITED
+    let is_page_size_lowered = page_bytes_max != UNLIMITED;
+    account_count > page_keys_max || is_page_size_lowered
 }

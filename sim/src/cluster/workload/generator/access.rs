@@ -2,7 +2,7 @@
 //!
 //! The [tenants](crate::cluster::workload::tenants) test what the policy permits.
 //!
-//! The closure of a [claim](Actor::claim) says whether a state of the model explains a result; `None` if it cannot tell.
+//! In a [check against the model](Actor::claim), the closure says whether a state explains the result; `None` if it cannot tell.
 
 use core::ops::Bound;
 
@@ -32,7 +32,7 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
             actor.require(grants.is_none(), grants);
         }
         2 => {
-            // `has_seen` names a client in the form in which it would be revoked.
+            // `has_seen` takes a `Revocation` only to identify a client. It revokes nothing.
             let subject = Revocation::Name(absent_client);
             let has_connected = actor.call(client.has_seen(subject)).await.ok()?;
             actor.require(!has_connected, has_connected);
@@ -88,10 +88,10 @@ fn claim_sessions(actor: &Actor, commit_index_before: LogIndex, sessions: &[Sess
         });
         previous_page_last_id = last_id;
     }
-    // The list lacks no session at its end, except those that were opened during the call.
+    // An open session after the last listed one must have been opened during the call.
     let last_listed_id = previous_page_last_id;
-    let description = ("no session after", last_listed_id);
-    actor.claim(When::Since(commit_index_before), description, move |_, state| {
+    let shown_in_violation = ("no session after", last_listed_id);
+    actor.claim(When::Since(commit_index_before), shown_in_violation, move |_, state| {
         let mut open_ids = state.sessions.as_ref()?.keys();
         Some(open_ids.all(|id| *id <= last_listed_id || *id > commit_index_before))
     });
@@ -143,10 +143,16 @@ async fn change_policy(caller: &Caller, principal: Principal) -> CallResult {
 /// A change of the access policy, named after the client's method that makes it.
 #[derive(Clone, Copy, Debug)]
 enum PolicyChange {
+    /// Limits the principal to exactly these grants.
     Restrict,
+    /// Adds grants.
     Grant,
+    /// Removes grants.
     Withdraw,
+    /// Undoes `Restrict`.
     Unrestrict,
+    /// Denies the principal all access.
     Revoke,
+    /// Undoes `Revoke`.
     Reinstate,
 }

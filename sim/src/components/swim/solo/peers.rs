@@ -1,4 +1,7 @@
 //! Draws the messages of a member's peers. It encodes datagrams itself, independently of the library.
+//!
+//! A *slot* is the index of a member in the simulation. A [`Question`] is a request over a stream, and a [`Card`] is a member's
+//! record with its metadata. A *claim* is an update that a datagram piggybacks: a member's record and its state.
 
 use core::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -14,6 +17,10 @@ use crate::kit::runtime::choice::{below, pick};
 pub(super) const WALL_START_SECONDS: u32 = 200_000_000;
 /// The upper half of an epoch is its generation, and the lower half its incarnation.
 const GENERATION_SHIFT: u32 = 32;
+/// Twice the largest jump of an incarnation that a member accepts in a claim that it is suspect or dead.
+const EXCESSIVE_INCARNATION_JUMP: u64 = 1 << 21;
+/// Boot number of a member's initial record. It increases with each start of a process.
+const INITIAL_BOOT: u32 = 1;
 /// Number of buckets in a valid digest of a table.
 pub(super) const DIGEST_BUCKETS: usize = 256;
 /// The kinds of datagrams. The index of each is its number on the wire.
@@ -55,7 +62,7 @@ pub(super) fn initial_record(id: NodeId) -> Record {
     }
     let epoch = Epoch::new(u64::from(WALL_START_SECONDS) << GENERATION_SHIFT);
     let zone = if id.value() < 8 { 1 } else { 0 };
-    Record { id, epoch, address, boot: 1, zone, metadata_version: 0, metadata_hash: 0 }
+    Record { id, epoch, address, boot: INITIAL_BOOT, zone, metadata_version: 0, metadata_hash: 0 }
 }
 
 impl Peers {
@@ -83,12 +90,11 @@ impl Peers {
         match self.rng.below(24) {
             // An epoch that cannot be refuted.
             0 => record.epoch = Epoch::new(u64::MAX),
-            // A jump of the incarnation that is twice as large as a member accepts in an accusation.
-            1 => record.epoch = Epoch::new(table_epoch.value() + (1 << 21)),
+            1 => record.epoch = Epoch::new(table_epoch.value() + EXCESSIVE_INCARNATION_JUMP),
             // An address that cannot be dialed.
             2 => record.address.set_port(0),
-            // An earlier or a later process than the initial one, whose boot number is 1.
-            3..=7 => record.boot = *pick(&mut self.rng, &[0, 2]),
+            // An earlier or a later process.
+            3..=7 => record.boot = *pick(&mut self.rng, &[INITIAL_BOOT - 1, INITIAL_BOOT + 1]),
             // The member has published metadata.
             8..=15 => record.metadata_version = 1,
             _ => {}
@@ -137,7 +143,7 @@ impl Peers {
         }
         match question {
             Question::Join(_) => {
-                // The responder claims to know an earlier process of the joining member.
+                // The responder pretends to know an earlier process of the joining member.
                 let earlier_record = self.random_record(swim, swim.id());
                 Answer::Welcome {
                     cards: self.random_cards(swim),
@@ -146,8 +152,9 @@ impl Peers {
             }
             Question::Ping => Answer::Pong,
             Question::Metadata => {
+                // Half of the answers are too long.
                 let length = *pick(&mut self.rng, &[1, METADATA_MAX + 1]);
-                // The version is newer than that of any record.
+                // The version is newer than that of any record. The content is arbitrary.
                 Answer::Metadata { version: 2, bytes: vec![2; length] }
             }
             Question::Digest(_) => {
@@ -183,7 +190,7 @@ impl Peers {
         // Either no flag, or 1 (the sender's gossip queue is empty), or 2 (that queue has a lasting backlog).
         let flags = *pick(&mut self.rng, &[0, 1, 2]);
         let any_destination = [0; 8];
-        let membership_hash = [0; 8];
+        let arbitrary_membership_hash = [0; 8];
         let mut bytes = magic_and_version.to_vec();
         bytes.extend(cluster_hash);
         bytes.push(u8::try_from(kind_number).expect("a few kinds"));
@@ -193,8 +200,9 @@ impl Peers {
         bytes.extend(source.boot.to_le_bytes());
         bytes.extend(any_destination);
         bytes.extend(self.last_ping_sequence);
-        bytes.extend(membership_hash);
+        bytes.extend(arbitrary_membership_hash);
         // The body of a ping-req fits every kind, because a reader skips the fields that it does not know.
+        // Its fields are the target (8 bytes) and `nack_after_ms` (2 bytes).
         let body_length = 10;
         let nack_after_ms = 400_u16;
         bytes.push(body_length);
