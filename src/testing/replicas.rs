@@ -103,12 +103,12 @@ impl Checker {
         if let Some(difference) = difference
             && self.divergence.is_none()
         {
-            let other_party = if first_report.node == node {
+            let first_reporter = if first_report.node == node {
                 "before its restart".to_owned()
             } else {
                 format!("node {}", first_report.node)
             };
-            self.divergence = Some(format!("node {node} has {difference} than {other_party}"));
+            self.divergence = Some(format!("node {node} has {difference} than {first_reporter}"));
         }
         if self.reports.len() > FINGERPRINTS_MAX {
             self.reports.pop_first();

@@ -62,10 +62,10 @@ impl KeyValue {
         let reverted_entries =
             past_entries.iter().filter_map(|(&key, &entry)| entry.map(|entry| (key, entry)));
         let entries_at_read_index = merge_by_key(unchanged_entries, reverted_entries);
-        let limit = scan.limit.clamp(1, scanned_keys_max());
+        let keys_max = scan.limit.clamp(1, scanned_keys_max());
         let mut page = Page { entries: Vec::new(), at: read_index, next: None };
         for (key, entry) in entries_at_read_index {
-            if page.entries.len() == limit || *bytes_left == 0 {
+            if page.entries.len() == keys_max || *bytes_left == 0 {
                 page.next = Some(Bytes::copy_from_slice(key));
                 break;
             }
@@ -75,7 +75,7 @@ impl KeyValue {
         // Without a history, the store does not know its last index, and `read_index` defaults to 0. No key can have been
         // deleted yet, so the page is valid at the index of its latest write. The exception is a scan with a limit of 1:
         // clients use it to probe for a history, and expect index 0 if there is none.
-        let is_history_probe = limit == 1;
+        let is_history_probe = keys_max == 1;
         if !self.has_history() && !is_history_probe {
             for (_, entry) in &page.entries {
                 page.at = page.at.max(entry.modified);
@@ -122,18 +122,18 @@ impl KeyValue {
         self.entries.count(start, first_part_end) + self.entries.count(second_part_start, end)
     }
 
-    /// Returns as many changes to `range` after the index `after` as fit into one answer.
-    fn watch_result(&self, range: &Range, after: LogIndex) -> Result<Changes, Refusal> {
+    /// Returns as many changes to `range` after the index `after_index` as fit into one answer.
+    fn watch_result(&self, range: &Range, after_index: LogIndex) -> Result<Changes, Refusal> {
         let value_bytes = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value.len());
         let mut changes = Vec::<Change<Entry>>::new();
         let mut answer_bytes = 0;
         // The changes of a command that was too large for the history are saved outside of it.
         let changes_in_range: Box<dyn Iterator<Item = &Change<Entry>>> =
-            match self.oversized_command.changes_after(self.history()?, after) {
+            match self.oversized_command.changes_after(self.history()?, after_index) {
                 Some(all_changes) => {
                     Box::new(all_changes.filter(|change| self.range_includes(range, &change.key)))
                 }
-                None => Box::new(self.changes_after(range, after)?),
+                None => Box::new(self.changes_after(range, after_index)?),
             };
         for change in changes_in_range {
             let mut change = change.clone();
@@ -153,26 +153,27 @@ impl KeyValue {
                 + value_bytes(&change.after);
             changes.push(change);
         }
-        // `after` can be the index of a log entry that is later than the store's last command.
-        Ok(Changes { changes, until: after.max(self.last_index()) })
+        // `after_index` can be the index of a log entry that is later than the store's last command.
+        Ok(Changes { changes, until: after_index.max(self.last_index()) })
     }
 
     /// Returns the changes of a range after an index, in order.
     pub(super) fn changes_after<'a>(
         &'a self,
         range: &'a Range,
-        after: LogIndex,
+        after_index: LogIndex,
     ) -> Result<impl Iterator<Item = &'a Change<Entry>>, Refusal> {
         let history = self.history()?;
         let compaction_index = history.kept();
         // Compacted changes do not matter if they were all outside the range.
-        let is_range_unchanged = |last_changes: &LastChanges| last_changes.is_unchanged_after(range, after);
+        let is_range_unchanged =
+            |last_changes: &LastChanges| last_changes.is_unchanged_after(range, after_index);
         let is_complete =
-            after >= compaction_index || self.last_changes.as_ref().is_some_and(is_range_unchanged);
+            after_index >= compaction_index || self.last_changes.as_ref().is_some_and(is_range_unchanged);
         if !is_complete {
-            return Err(Compacted { after, kept: compaction_index }.into());
+            return Err(Compacted { after: after_index, kept: compaction_index }.into());
         }
-        Ok(history.retained_after(after).filter(|change| self.range_includes(range, &change.key)))
+        Ok(history.retained_after(after_index).filter(|change| self.range_includes(range, &change.key)))
     }
 
     /// Returns the current entries of a range, in order.

@@ -68,9 +68,9 @@ pub(super) fn check<T: Replicated>(
     if has_same_fields && has_varying_encoding(version, &T::load(version, snapshot)?) {
         return Ok(report);
     }
-    let first_difference = reencoded.iter().zip(snapshot).take_while(|(new, old)| new == old).count();
+    let first_differing_byte = reencoded.iter().zip(snapshot).take_while(|(new, old)| new == old).count();
     Err(RestoreError(format!(
-        "it decodes to a different value, whose encoding differs from byte {first_difference} on, and has {} bytes instead of {}; \
+        "it decodes to a different value, whose encoding differs from byte {first_differing_byte} on, and has {} bytes instead of {}; \
          look for floats that the format does not restore exactly (serde_json needs its feature `float_roundtrip`), an \
          `untagged` enum whose earlier variant matches a later one, a field that `load` skips or misreads, or one that \
          `save` omits and that lacks `#[serde(skip)]`",

@@ -246,8 +246,8 @@ impl Proposals {
         let reply = match outcome {
             Some(outcome) if term == at.term => {
                 let reply = reply_for_outcome(cx, outcome);
-                let fits_in_turn = cx.replies.try_charge_to_turn(&reply);
-                if fits_in_turn { reply } else { cx.unknown_outcome_reply() }
+                let is_within_budget = cx.replies.try_charge_to_turn(&reply);
+                if is_within_budget { reply } else { cx.unknown_outcome_reply() }
             }
             // Another leader's entry has replaced this proposal.
             Some(_) | None => cx.unknown_outcome_reply(),

@@ -175,9 +175,9 @@ impl Disks {
         let previous_copies = core::mem::take(&mut self.copies);
         for (id, partition) in reassigning {
             for node in partition.adding().filter(|node| !partition.in_sync.contains(node)) {
-                let has_source = partition.leader.is_some() && !self.is_leader_log_damaged(*id);
+                let has_usable_source = partition.leader.is_some() && !self.is_leader_log_damaged(*id);
                 let is_assumed_to_advance =
-                    has_source && self.expects_no_report(node, metadata) && metadata.is_active(node);
+                    has_usable_source && self.expects_no_report(node, metadata) && metadata.is_active(node);
                 let progress = match previous_copies.get(&(*id, node)) {
                     Some(progress) if !is_assumed_to_advance => *progress,
                     Some(_) | None => CopyProgress { log: LogReport::default(), advanced_at: now },
@@ -386,12 +386,13 @@ impl Disks {
         if !self.is_connected {
             return true;
         }
-        let may_lack_disk_reports = metadata.node(node).is_some_and(|record| record.features < DISK_REPORTS);
+        let may_lack_disk_reports =
+            metadata.node(node).is_some_and(|node_record| node_record.features < DISK_REPORTS);
         let is_queried_without_report = self.nodes.get(&node).is_some_and(|disk| !disk.has_reported);
         may_lack_disk_reports && is_queried_without_report
     }
 }
 
 fn record_version(node: NodeId, metadata: &Metadata) -> Option<LogIndex> {
-    metadata.node(node).map(|record| record.changed)
+    metadata.node(node).map(|node_record| node_record.changed)
 }

@@ -203,14 +203,14 @@ impl CertificateReloader {
     pub(in crate::quic) async fn reload_now(&self) {
         let Some(watched_files) = lock(&self.watched_files).upgrade() else { return };
         let started_at = Instant::now();
-        let reload = async {
+        let reload_unless_fresh = async {
             let mut locked_files = watched_files.lock().await;
             let was_read_meanwhile = locked_files.last_read_began_at > started_at;
             if !was_read_meanwhile {
                 self.reload(&mut locked_files).await;
             }
         };
-        let _ = timeout(RELOAD_NOW_TIMEOUT, reload).await;
+        let _ = timeout(RELOAD_NOW_TIMEOUT, reload_unless_fresh).await;
     }
 
     /// Reloads the files, and reports the result in the log and the metrics. The first of a series of failures is retried.

@@ -58,14 +58,14 @@ impl Watches {
     }
 
     /// Checks that a watch was rejected only if its own keys had changed. `logged_changes` is complete up to
-    /// `last_read_index`.
-    pub fn check_rejections(&self, logged_changes: &[Change<Entry>], last_read_index: LogIndex) -> Verdict {
+    /// `logged_until`.
+    pub fn check_rejections(&self, logged_changes: &[Change<Entry>], logged_until: LogIndex) -> Verdict {
         // A store that remembers few key prefixes attributes changes to their neighbors, too.
         if is_lowered(Knob::ChangeGroups) {
             return Ok(());
         }
         for watch in &self.rejected_watches {
-            let is_checkable = watch.last_index <= last_read_index;
+            let is_checkable = watch.last_index <= logged_until;
             if is_checkable && !logged_changes.iter().any(|change| watch.has_missed(change)) {
                 let RejectedWatch { range, position, .. } = watch;
                 let description = format!(
@@ -82,22 +82,22 @@ impl Watches {
         self.responses.iter().map(|response| response.changes.changes.len()).sum()
     }
 
-    /// Compares all responses with `logged_changes`, which is complete up to `last_read_index`.
-    pub fn check(&self, logged_changes: &[Change<Entry>], last_read_index: LogIndex) -> Verdict {
+    /// Compares all responses with `logged_changes`, which is complete up to `logged_until`.
+    pub fn check(&self, logged_changes: &[Change<Entry>], logged_until: LogIndex) -> Verdict {
         let mut positions_by_watch: SortedMap<u64, LogIndex> = SortedMap::new();
         for response in &self.responses {
-            let WatchResponse { watch_id, after, changes: received, .. } = response;
+            let WatchResponse { watch_id, after: start_position, changes: received, .. } = response;
             let previous_position = positions_by_watch.insert(*watch_id, received.until);
-            let goes_backward = received.until < *after;
-            let resumes_elsewhere = previous_position.is_some_and(|position| position != *after);
+            let goes_backward = received.until < *start_position;
+            let resumes_elsewhere = previous_position.is_some_and(|position| position != *start_position);
             if goes_backward || resumes_elsewhere {
                 let description = format!(
-                    "watch {watch_id} goes on after {after:?}, up to {}, and was at {previous_position:?}",
+                    "watch {watch_id} goes on after {start_position:?}, up to {}, and was at {previous_position:?}",
                     received.until
                 );
                 return broken(Rule::Watches, description);
             }
-            check_delivered_changes(response, logged_changes, last_read_index)?;
+            check_delivered_changes(response, logged_changes, logged_until)?;
         }
         Ok(())
     }
@@ -107,24 +107,25 @@ impl Watches {
 fn check_delivered_changes(
     response: &WatchResponse,
     logged_changes: &[Change<Entry>],
-    last_read_index: LogIndex,
+    logged_until: LogIndex,
 ) -> Verdict {
-    let WatchResponse { watch_id, range, after, changes: received } = response;
-    let earlier_change_count = logged_changes.partition_point(|change| change.at <= *after);
-    let last_checked_index = last_read_index.min(received.until);
+    let WatchResponse { watch_id, range, after: start_position, changes: received } = response;
+    let earlier_change_count = logged_changes.partition_point(|change| change.at <= *start_position);
+    let last_checked_index = logged_until.min(received.until);
     let expected = logged_changes[earlier_change_count..]
         .iter()
         .take_while(|change| change.at <= last_checked_index)
         .filter(|change| range.contains(&change.key));
-    let delivered = received.changes.iter().filter(|change| change.at <= last_read_index);
+    let delivered = received.changes.iter().filter(|change| change.at <= logged_until);
     let has_expected_count = delivered.clone().count() == expected.clone().count();
     let mut pairs = delivered.zip(expected.clone());
     if has_expected_count && pairs.all(|(delivered, expected)| matches_logged_change(delivered, expected)) {
         return Ok(());
     }
     let expected: Vec<&Change<Entry>> = expected.collect();
-    let description =
-        format!("watch {watch_id} of {range:?} got {received:?} after {after}, the log has {expected:?}");
+    let description = format!(
+        "watch {watch_id} of {range:?} got {received:?} after {start_position}, the log has {expected:?}"
+    );
     broken(Rule::Watches, description)
 }
 
@@ -160,14 +161,14 @@ mod tests {
     fn check(answers: &[(u64, u64, &[u64])]) -> Verdict {
         let log = [change(3, "a1"), change(4, "b"), change(4, "a2"), change(6, "a3")];
         let mut checker = Watches::default();
-        for (after, until, received) in answers {
+        for (start_position, until, received) in answers {
             let is_received =
                 |change: &&Change<Entry>| received.contains(&change.at.value()) && change.key != "b";
             let changes = log.iter().filter(is_received).cloned().collect();
             checker.record_response(WatchResponse {
                 watch_id: 1,
                 range: Range::prefix("a"),
-                after: LogIndex::new(*after),
+                after: LogIndex::new(*start_position),
                 changes: Changes { changes, until: LogIndex::new(*until) },
             });
         }

@@ -170,10 +170,10 @@ impl SmallWorld for Small {
         for host_index in 0..self.world.hosts.len() {
             self.add_host_events(host_index, &mut events);
         }
-        for packet_hash in self.world.packets_in_flight.iter().map(Shared::fingerprint) {
-            events.push(Event::Deliver(packet_hash));
+        for fingerprint in self.world.packets_in_flight.iter().map(Shared::fingerprint) {
+            events.push(Event::Deliver(fingerprint));
             if self.remaining.repeats > 0 {
-                events.push(Event::Repeat(packet_hash));
+                events.push(Event::Repeat(fingerprint));
             }
         }
         events
@@ -188,9 +188,9 @@ impl SmallWorld for Small {
                 world.produce_one(host_index, Acks::All);
             }
             Event::Fetch(host_index) => world.fetch(host_index),
-            Event::Deliver(packet_hash) | Event::Repeat(packet_hash) => {
+            Event::Deliver(fingerprint) | Event::Repeat(fingerprint) => {
                 let position =
-                    world.packets_in_flight.iter().position(|packet| packet.fingerprint() == packet_hash);
+                    world.packets_in_flight.iter().position(|packet| packet.fingerprint() == fingerprint);
                 let packet = world.packets_in_flight.swap_remove(position.expect("it is on its way"));
                 if matches!(event, Event::Repeat(_)) {
                     remaining.repeats -= 1;
@@ -241,9 +241,10 @@ impl SmallWorld for Small {
             node_metadata.map(|node_metadata| (node_metadata.epoch, node_metadata.state)).hash(&mut hasher);
         }
         // The order of the messages in flight does not matter.
-        let mut packet_hashes: Vec<u64> = world.packets_in_flight.iter().map(Shared::fingerprint).collect();
-        packet_hashes.sort_unstable();
-        (packet_hashes, &world.committed_records, &world.leaders_by_epoch).hash(&mut hasher);
+        let mut packet_fingerprints: Vec<u64> =
+            world.packets_in_flight.iter().map(Shared::fingerprint).collect();
+        packet_fingerprints.sort_unstable();
+        (packet_fingerprints, &world.committed_records, &world.leaders_by_epoch).hash(&mut hasher);
         for (request_id, produce) in &world.pending_produces {
             (request_id, produce.host_index, &produce.values).hash(&mut hasher);
         }

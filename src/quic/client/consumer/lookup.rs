@@ -237,10 +237,10 @@ impl Consumer {
         question: Question,
     ) -> Result<Answer, ConsumeFailure> {
         self.check_open().await?;
-        let expected_partition = self.known_partition_id();
-        let expected_log = ExpectedLog { partition: expected_partition, epoch };
+        let expected_partition_id = self.known_partition_id();
+        let expected_log = ExpectedLog { partition: expected_partition_id, epoch };
         if let Ok(route) = self.target.route()
-            && expected_partition.is_some_and(|partition| partition != route.partition)
+            && expected_partition_id.is_some_and(|partition| partition != route.partition)
         {
             // The position may be newer than the client's metadata.
             self.refresh_metadata().await?;

@@ -37,13 +37,14 @@ pub(super) struct Export<'a> {
 }
 
 impl Export<'_> {
-    /// Begins an export on any node that supports it and has the entry at `index_min`.
+    /// Begins an export on any node that supports it and has the entry at `required_index`.
     pub(super) async fn begin(
         client: &dyn ClusterClient,
-        index_min: LogIndex,
+        required_index: LogIndex,
     ) -> Result<Export<'_>, OnlineBackupError> {
-        let key = client.random_u64();
-        let request = Request::from(NodeRequest::Export(key, ExportRequest::Begin { includes: index_min }));
+        let export_id = client.random_u64();
+        let request =
+            Request::from(NodeRequest::Export(export_id, ExportRequest::Begin { includes: required_index }));
         let mut call = Call::new(&request, client.now() + client.request_timeout());
         // The last node that was too old to support backups.
         let mut outdated_address = None;
@@ -71,7 +72,7 @@ impl Export<'_> {
                         other => Err(interruption_reason(other)),
                     };
                     return match source_result {
-                        Ok(source) => Ok(Export { client, address, key, source }),
+                        Ok(source) => Ok(Export { client, address, key: export_id, source }),
                         Err(reason) => Err(OnlineBackupError::Interrupted { address, reason }),
                     };
                 }
@@ -138,15 +139,17 @@ impl Export<'_> {
     ///
     /// Returns `None` at the end of the export. The error is the reason for the interruption.
     async fn read_part(&self, next_fragment_number: &mut u64) -> Result<Option<StatePart>, String> {
-        let mut part = Vec::new();
+        let mut encoded_part = Vec::new();
         loop {
             let reply = self.read_fragment(*next_fragment_number).await?;
             *next_fragment_number += 1;
             match reply.decode_export_reply() {
                 Some((ExportResult::Fragment { ends_part }, data)) => {
-                    part.extend_from_slice(&data);
+                    encoded_part.extend_from_slice(&data);
                     if ends_part {
-                        return codec::decode_state(&part).map(Some).map_err(|error| error.to_string());
+                        return codec::decode_state(&encoded_part)
+                            .map(Some)
+                            .map_err(|error| error.to_string());
                     }
                 }
                 Some((ExportResult::Complete, _)) => return Ok(None),

@@ -66,26 +66,27 @@ impl Model {
         transaction: Transaction,
     ) -> Result<Transacted, Refusal> {
         self.level = context.level;
-        let tests_versions = transaction.conditions.iter().any(|(_, test)| matches!(test, Test::Version(_)));
+        let has_version_condition =
+            transaction.conditions.iter().any(|(_, test)| matches!(test, Test::Version(_)));
         if self.level < TRANSACTIONS {
             return Err(Refusal::FeatureLevel { level: self.level });
         }
         // Versions came with the same feature level as system keys.
-        if self.level < SYSTEM_KEYS && tests_versions {
+        if self.level < SYSTEM_KEYS && has_version_condition {
             return Err(Refusal::Malformed);
         }
         if transaction.then.len() > OPERATIONS_MAX {
             return Err(Refusal::TooManyOperations);
         }
-        let is_met = self.conditions_hold(&transaction);
-        let operations = if is_met { transaction.then } else { transaction.otherwise };
+        let do_conditions_hold = self.conditions_hold(&transaction);
+        let operations = if do_conditions_hold { transaction.then } else { transaction.otherwise };
         self.check_limits(context.session, &operations)?;
         if self.first_transaction.is_none() {
             self.first_transaction = Some(context);
         }
         let outcomes =
             operations.into_iter().map(|operation| self.apply_operation(context, operation)).collect();
-        Ok(Transacted { is_met, at: context.at, outcomes })
+        Ok(Transacted { is_met: do_conditions_hold, at: context.at, outcomes })
     }
 
     /// Deletes the keys of a session that ends at an index.
@@ -214,8 +215,8 @@ impl Model {
         is_ephemeral: bool,
     ) -> Option<Entry> {
         // Below the feature level `INDEXES`, the log indexes in an entry are zero until the first transaction.
-        let records_indexes = self.level >= INDEXES || self.first_transaction.is_some();
-        let modified = if records_indexes { context.at } else { LogIndex::default() };
+        let has_log_indexes = self.level >= INDEXES || self.first_transaction.is_some();
+        let modified = if has_log_indexes { context.at } else { LogIndex::default() };
         let previous_entry = self.entry(&key);
         let created = previous_entry.map_or(modified, |entry| entry.created);
         let previous_owner = previous_entry.and_then(|entry| entry.session);
@@ -231,16 +232,16 @@ impl Model {
         self.replace_entry(context.at, key, Some(Entry { value, created, modified, session }))
     }
 
-    /// Replaces the entry of a key with `after`, or deletes it if that is `None`. Records the change, and returns the
+    /// Replaces the entry of a key with `new_entry`, or deletes it if that is `None`. Records the change, and returns the
     /// previous entry.
-    fn replace_entry(&mut self, index: LogIndex, key: Bytes, after: Option<Entry>) -> Option<Entry> {
+    fn replace_entry(&mut self, index: LogIndex, key: Bytes, new_entry: Option<Entry>) -> Option<Entry> {
         // Below the feature level `SYSTEM_KEYS`, writes are not counted, and each key has version 1.
         let previous_version = if self.level >= SYSTEM_KEYS { self.version(&key) } else { 0 };
-        let before = self.keys.remove(&key).map(|(entry, _version)| entry);
-        if let Some(entry) = &after {
+        let previous_entry = self.keys.remove(&key).map(|(entry, _version)| entry);
+        if let Some(entry) = &new_entry {
             self.keys.insert(key.clone(), (entry.clone(), previous_version + 1));
         }
-        self.changes.push(Change { at: index, key, before: before.clone(), after });
-        before
+        self.changes.push(Change { at: index, key, before: previous_entry.clone(), after: new_entry });
+        previous_entry
     }
 }
