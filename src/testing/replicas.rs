@@ -24,7 +24,7 @@ pub struct Replicas(Arc<Mutex<Checker>>);
 /// Compares each report with the first one for the same part of the log.
 #[derive(Default)]
 struct Checker {
-    /// The first report for each kind of hash, by the last log index that its fingerprint covers.
+    /// The first report for each pair of a log index, which is the last one that the fingerprint covers, and a kind of hash.
     reports: SortedMap<(LogIndex, HashKind), Report>,
     /// For each running node, whether it has applied commands since it last hashed its state.
     is_hash_pending: SortedMap<NodeId, bool>,
@@ -133,9 +133,10 @@ impl<S: StateMachine> Observer<S> for Reporter {
         }
     }
 
+    /// Reports the node's new fingerprints, after the driver has drained its outputs.
     fn settled(&mut self, _now: Instant, node: &Node<S>) {
         // A halted node has no answer to the command on which its state machine failed. After a restart with a corrected
-        // binary it has one, which must not count as a divergence.
+        // binary, the command gets an answer, which must not count as a divergence.
         if node.halted().is_some() {
             return;
         }

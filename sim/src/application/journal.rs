@@ -1,6 +1,7 @@
 //! The record of one run: what has happened, who is running, and what has gone wrong.
 //!
-//! An *actor* is the test, the program of a host, a resource or the simulator. It is identified by its [`Lane`] in the timeline.
+//! An *actor* is the test, the program of a host, a resource (a simulated external system) or the simulator. Its ID is its [`Lane`],
+//! the row that shows its events in the HTML timeline, which is a [`Picture`].
 //! A *step* is one uninterrupted turn of an actor.
 //!
 //! The watchdog reads the journal while the thread of the run hangs, so no lock is held while application code runs.
@@ -17,7 +18,7 @@ use super::log::{Line, Log};
 use super::plan::{OPEN_ENDED, Plan};
 use super::tally::Tally;
 use crate::kit::faults::{Effects, Window};
-use crate::kit::report::{Kind, Lane, Picture, SharedPicture};
+use crate::kit::report::{Kind as EventKind, Lane, Picture, SharedPicture};
 use crate::kit::rule::Rule;
 use crate::kit::runtime::MILLISECOND;
 use crate::kit::trace::Trace;
@@ -71,7 +72,7 @@ enum Mode {
 pub(super) struct Outcome {
     /// `None` unless the run has failed.
     pub(super) failure: Option<RunFailure>,
-    /// The steps that have changed the hash of the trace.
+    /// The steps that have changed the hash of the trace. They show where two runs of a seed diverge.
     pub(super) steps: Vec<Step>,
     pub(super) timeline: Picture,
     pub(super) log: Log,
@@ -130,7 +131,7 @@ impl Cause {
 }
 
 impl Journal {
-    /// Creates the journal of a run, which looks for `tracing` events that contain the texts in `situations`.
+    /// Creates the journal of a run. `situations` are coverage goals: texts that some `tracing` event of the run should contain.
     pub(super) fn new(plan: Plan, situations: &[String]) -> Journal {
         let timeline = Arc::new(Mutex::new(Picture::new(TIMELINE_EVENTS_MAX)));
         let state = State {
@@ -225,7 +226,7 @@ impl Journal {
 
     /// Records that the running process has crashed, and ends its step. The tasks that are ready may still be polled once.
     pub(super) fn interrupt_step(&self, lane: Lane, text: &str) {
-        self.record_event(lane, Kind::End, text);
+        self.record_event(lane, EventKind::End, text);
         let mut state = lock(&self.state);
         state.mode = Mode::Interrupted;
         if let Some(waker) = state.step_waker.take() {
@@ -256,13 +257,13 @@ impl Journal {
         lock(&self.state).mode == Mode::Interrupted
     }
 
-    /// Resumes recording, after the crashed process has been dropped.
+    /// Records events and panics again, after a process that crashed in mid-step has been dropped.
     pub(super) fn end_interruption(&self) {
         lock(&self.state).mode = Mode::Normal;
     }
 
     /// Adds an event of a process to the trace, the timeline and the log.
-    pub(super) fn record_event(&self, lane: Lane, kind: Kind, text: &str) {
+    pub(super) fn record_event(&self, lane: Lane, kind: EventKind, text: &str) {
         self.update_timeline(|timeline, at| timeline.add_event(at, lane, kind, text.to_owned()));
         self.add_to_trace(lane, text);
         self.log_event(lane, text.to_owned());
@@ -273,7 +274,7 @@ impl Journal {
     /// `prefix` has the level and the spans of the event. It goes into the timeline and the log, but not into the trace.
     pub(super) fn record_application_event(&self, lane: Lane, prefix: &str, text: &str) {
         let line = format!("{prefix}{text}");
-        self.update_timeline(|timeline, at| timeline.add_event(at, lane, Kind::Output, line.clone()));
+        self.update_timeline(|timeline, at| timeline.add_event(at, lane, EventKind::Output, line.clone()));
         self.add_to_trace(lane, text);
         self.update_tally(|tally| tally.record_situations(text));
         self.log_event(lane, line);
@@ -281,14 +282,14 @@ impl Journal {
 
     /// Adds a `tracing` event of a node to the timeline, and to the log as a [detail](Line::is_detail).
     pub(super) fn record_node_event(&self, lane: Lane, text: &str) {
-        self.update_timeline(|timeline, at| timeline.add_event(at, lane, Kind::Output, text.to_owned()));
+        self.update_timeline(|timeline, at| timeline.add_event(at, lane, EventKind::Output, text.to_owned()));
         self.update_tally(|tally| tally.record_situations(text));
         self.log_detail(lane, text.to_owned());
     }
 
     /// Adds a frequent event to the trace and the timeline, and to the log as a detail.
     pub(super) fn record_detail(&self, lane: Lane, text: &str) {
-        self.update_timeline(|timeline, at| timeline.add_event(at, lane, Kind::Output, text.to_owned()));
+        self.update_timeline(|timeline, at| timeline.add_event(at, lane, EventKind::Output, text.to_owned()));
         self.add_to_trace(lane, text);
         self.log_detail(lane, text.to_owned());
     }
@@ -413,7 +414,7 @@ impl Journal {
         let outcome = core::mem::replace(&mut state.outcome, placeholder_outcome);
         if let Some(failure) = &outcome.failure {
             // The HTML timeline highlights its last event as the failure.
-            timeline.add_event(self.now_ns(), state.actor, Kind::Outcome, failure.text.clone());
+            timeline.add_event(self.now_ns(), state.actor, EventKind::Outcome, failure.text.clone());
         }
         Some(Outcome { timeline, ended_at: self.now(), ..outcome })
     }
@@ -467,7 +468,7 @@ impl Drop for WaitGuard<'_> {
     }
 }
 
-/// Returns the host on which the code of a lane runs. The test and the resources are on host 0.
+/// Returns the host on which the code of a lane runs. The test and the resources are on [`TEST_HOST`].
 pub(super) fn host_of(lane: Lane) -> u64 {
     if let Lane::Application(host) | Lane::Node(host) = lane { host } else { TEST_HOST }
 }

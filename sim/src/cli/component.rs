@@ -13,7 +13,7 @@ use super::hunt::hunt_sequentially;
 /// Every 16th seed runs twice to check determinism, if its world has a trace.
 const DETERMINISM_CHECK_INTERVAL: u64 = 16;
 
-/// The value of [`Outcome::trace`], the trace hash, in a world that records no trace.
+/// The trace hash in the [`Outcome`] of a world that records no trace.
 const NO_TRACE: u64 = 0;
 
 /// Runs one seed: `run_seed(seed, verbose)`. A verbose run prints what happens.
@@ -85,9 +85,10 @@ impl SeedArguments {
     /// Runs the seeds. Passes if all invariants held, and the required coverage was reached.
     pub fn run(&self, component: &Component<'_>) -> Result<Status, String> {
         let first_seed = self.seed;
+        // `--hunt=N` is short for `--hunt --seeds=N`.
         let hunt_seed_count = self.hunt.flatten();
         let seed_count = self.seeds.or(hunt_seed_count).unwrap_or(component.default_seed_count);
-        // Panics are reported as violations, so they are not printed.
+        // The worlds catch panics and report them as violations, so the hook prints nothing.
         std::panic::set_hook(Box::new(|_| {}));
         if self.narrate {
             let outcome = component.run_verbosely(first_seed);
@@ -100,7 +101,8 @@ impl SeedArguments {
         }
         let seeds = super::seed_range(first_seed, seed_count)?;
         if self.hunt.is_some() {
-            return hunt_sequentially(seeds, |seed| component.run_quietly(seed).violation).print();
+            let hunt_result = hunt_sequentially(seeds, |seed| component.run_quietly(seed).violation);
+            return hunt_result.print();
         }
         let started_at = Instant::now();
         let totals = Mutex::new(Totals::default());

@@ -1,4 +1,6 @@
 //! Answers scans, counts and watches.
+//!
+//! The *history* holds the recent changes, each with the entry `before` and `after` it. The *system keys* begin with `rivven/`.
 
 use core::ops::{Bound, RangeInclusive};
 
@@ -38,7 +40,9 @@ impl KeyValue {
                 encode_answer(&Ok(to_u64(count)))
             }
             Query::Version(key) => encode_answer(&Ok(self.version(key))),
-            Query::Held { sessions, from } => encode_answer(&Ok(self.ephemeral_keys_page(sessions, from))),
+            Query::Held { sessions, from: first_key } => {
+                encode_answer(&Ok(self.ephemeral_keys_page(sessions, first_key)))
+            }
             Query::Watch { range, after } => {
                 let resume_after = unchanged_until.max(*after);
                 encode_answer(&self.watch_result(range, resume_after))
@@ -84,7 +88,7 @@ impl KeyValue {
         Ok(page)
     }
 
-    /// Returns a page of `(session, key)` pairs of ephemeral keys. It begins at `first_key` of the first session.
+    /// Returns a page of `(session, key)` pairs of ephemeral keys, which a session *holds*. It begins at `first_key` of the first session.
     fn ephemeral_keys_page(
         &self,
         sessions: &RangeInclusive<LogIndex>,
@@ -165,7 +169,7 @@ impl KeyValue {
     ) -> Result<impl Iterator<Item = &'a Change<Entry>>, Refusal> {
         let history = self.history()?;
         let compaction_index = history.kept();
-        // Compacted changes do not matter if they were all outside the range.
+        // Compacted changes do not matter if they were all outside the range. `LastChanges` outlives them, and can show this.
         let is_range_unchanged =
             |last_changes: &LastChanges| last_changes.is_unchanged_after(range, after_index);
         let is_complete =
@@ -198,8 +202,10 @@ impl KeyValue {
 
     /// Like [`Range::contains`], but `false` for a system key if the range excludes those.
     fn range_includes(&self, range: &Range, key: &[u8]) -> bool {
+        if self.excludes_system_keys(range) && key.starts_with(SYSTEM_PREFIX.as_bytes()) {
+            return false;
+        }
         range.contains(key)
-            && !(self.excludes_system_keys(range) && key.starts_with(SYSTEM_PREFIX.as_bytes()))
     }
 
     /// Returns whether system keys are hidden from a range. Only a range that starts at one of them sees them.

@@ -9,6 +9,9 @@
 //! 3. The reencoded bytes are a permutation of the snapshot, and both decode to the same fields. A `HashMap` permutes the
 //!    bytes, and so does a `load` that swaps two fields. But only that `load` makes the two decode differently.
 //! 4. Both states have the same serialized fields, and `save` yields different bytes from call to call.
+//!
+//! The built-in formats are CBOR and bincode, which [`codec`] implements and [`Encoding::Standard`] stands for. Cases 2 and 4 apply
+//! only to custom formats.
 
 use super::digest;
 use super::format::is_cbor_of;
@@ -40,7 +43,7 @@ pub(super) fn check<T: Replicated>(
     } else {
         Encoding::Custom
     };
-    let content_hash = (encoding == Encoding::Custom).then(|| digest::hash_value(&decoded));
+    let content_hash = if encoding == Encoding::Custom { Some(digest::hash_value(&decoded)) } else { None };
     let report = VerifierReport { encoding, content_hash, ..VerifierReport::default() };
     // Case 1.
     if reencoded == snapshot {
@@ -94,7 +97,8 @@ fn is_byte_difference_harmless<T: Replicated>(
     if does_save_vary {
         return Ok(true);
     }
-    // bincode writes collections in their iteration order, so with equal fields, only that order can change its bytes.
+    // bincode writes collections in their iteration order. The fields are equal, so only that order can make the bincode
+    // encodings of the two states differ.
     let has_same_iteration_order = codec::try_encode(&original)
         .is_ok_and(|original_bincode| codec::is_encoding_of(decoded, &original_bincode));
     // Free the memory of this copy before loading another one.

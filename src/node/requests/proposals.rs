@@ -1,7 +1,7 @@
 //! Proposals at the leader, from their admission until their entries are applied and their callers answered.
 //!
 //! A proposal passes through up to three stages: *held* by the [`Throttle`], *queued* for the next batch, and *appended* to the
-//! log.
+//! log. The *executor*, if the driver runs one, calls the state machine in place of the node.
 
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
@@ -37,6 +37,7 @@ const SUCCESSOR_WAIT_ELECTION_TIMEOUTS: u32 = 2;
 pub(in crate::node) struct Proposals {
     /// Commands that wait until the state machines have time for them.
     pub(in crate::node) throttle: Throttle,
+    /// Proposals that were rejected for lack of a free slot, and whose retries are expected.
     pub(in crate::node) fairness: Fairness,
     /// Proposals that wait to be appended in one batch.
     pub(in crate::node) queued: Queue,
@@ -44,7 +45,7 @@ pub(in crate::node) struct Proposals {
     appended: SortedMap<LogIndex, AppendedProposal>,
     /// Time until which this former leader waits for its successor to commit the appended proposals.
     successor_deadline: Option<Instant>,
-    /// Whether the databases were full at the last step.
+    /// Whether the database of this leader, or too many others for a quorum, were full when held commands were last released.
     were_databases_full: bool,
     /// Counter from which forwarded proposals get their request IDs.
     last_forwarded_number: u64,
@@ -92,6 +93,7 @@ impl Proposals {
     /// Queues the held commands that the state machines have time for, and rejects those that have waited too long.
     ///
     /// `is_executor_behind` says that the state machine of this node lags, and `is_leaving` that this node is about to stop leading.
+    /// `timers_in_flight` counts the unapplied entries that may fire a timer, for which the database needs space, too.
     pub(in crate::node) fn release_held(
         &mut self,
         cx: &mut Context,
@@ -175,14 +177,15 @@ impl Proposals {
             return;
         }
         let queued_bytes = self.queued.bytes();
-        let queued = self.queued.take_all();
+        let proposals = self.queued.take_all();
         let time = cx.cluster_time();
         // The entries share one allocation, because the log also keeps them together. Only a large burst needs more.
         let mut buffer = BytesMut::with_capacity(queued_bytes.min(2 * BATCH_BYTES_MAX));
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
-        for (id, submitted) in queued {
+        for (id, submitted) in proposals {
             let command = match submitted.check(cx, authorize) {
+                // Sealing encodes the log entry, with the leader's time and the caller.
                 Ok(caller_info) => submitted.proposal.seal_into(&mut buffer, time, caller_info.as_ref()),
                 Err(reply) => {
                     self.answer(cx, id, reply);
@@ -246,6 +249,7 @@ impl Proposals {
         let reply = match outcome {
             Some(outcome) if term == at.term => {
                 let reply = reply_for_outcome(cx, outcome);
+                // The bytes of the replies to one input are limited. Beyond the limit, the outcome is reported as unknown.
                 let is_within_budget = cx.replies.try_charge_to_turn(&reply);
                 if is_within_budget { reply } else { cx.unknown_outcome_reply() }
             }
@@ -325,6 +329,7 @@ fn reply_for_outcome(cx: &mut Context, outcome: Applied) -> Reply {
         Applied::Opened(session) => Reply::Opened { session },
         Applied::Expired => Reply::Expired,
         Applied::Metadata(ordered) => Reply::Ordered { at: ordered.at, answer: Box::new(ordered.answer) },
+        // No reply describes a change of the member directory, or an entry that cannot be decoded.
         Applied::Listed(..) | Applied::Malformed => cx.unknown_outcome_reply(),
     }
 }

@@ -22,7 +22,7 @@ use crate::partition::upkeep::Capacity;
 
 /// Maximum number of partitions in each list of a query.
 pub(crate) const QUERIED_PARTITIONS_MAX: usize = 1024;
-/// Share of a node's capacity that moves leave free for new records, as a divisor.
+/// Moves leave a node's capacity, divided by this number, free for new records.
 const HEADROOM_DIVISOR: u64 = 10;
 /// Number of heartbeat intervals after which the size of a waiting partition is queried again.
 const SIZE_REFRESH_HEARTBEATS: u32 = 10;
@@ -82,7 +82,7 @@ pub(super) struct Disks {
     nodes: SortedMap<NodeId, Disk>,
     /// The nodes that have sent a report since the last [`reset_liveness`](Disks::reset_liveness).
     responsive_nodes: BTreeSet<NodeId>,
-    /// The leader's log of each partition.
+    /// The leader's last report of each partition's log.
     leader_logs: SortedMap<PartitionId, LeaderLog>,
     /// The new replicas that are not in sync yet, by partition and target.
     copies: SortedMap<(PartitionId, NodeId), CopyProgress>,
@@ -147,7 +147,8 @@ impl Disks {
     ) {
         let Some(disk) = self.nodes.get_mut(&node) else { return };
         self.responsive_nodes.insert(node);
-        if (disk.valid_from..=now).contains(&report.sent_at) {
+        let is_report_current = (disk.valid_from..=now).contains(&report.sent_at);
+        if is_report_current {
             let DiskReport { sent_at, capacity, pending_bytes, .. } = report;
             *disk = Disk { valid_from: sent_at, has_reported: true, capacity, pending_bytes };
         }
@@ -284,8 +285,10 @@ impl Disks {
         {
             return Some(MoveObstacle::NoRoom(target));
         }
-        let backoff = self.backoffs.get(&(source, target))?;
-        (backoff.retry == Retry::Forbidden).then_some(MoveObstacle::CopyFailed(target))
+        if self.backoffs.get(&(source, target)).is_some_and(|backoff| backoff.retry == Retry::Forbidden) {
+            return Some(MoveObstacle::CopyFailed(target));
+        }
+        None
     }
 
     /// Counts a partition against the free space of a node.
@@ -393,6 +396,7 @@ impl Disks {
     }
 }
 
+/// Returns the log index at which a node's record in the metadata last changed.
 fn record_version(node: NodeId, metadata: &Metadata) -> Option<LogIndex> {
     metadata.node(node).map(|node_record| node_record.changed)
 }

@@ -23,7 +23,9 @@ use crate::base::backoff::Backoff;
 use crate::base::id::{ClusterId, LeaderEpoch, PartitionId};
 use crate::base::primitives::{saturating_u32, to_usize};
 use crate::base::time;
-use crate::client::{ClientError, Failure, Outcome, PartitionCall, PartitionError, Payload, Unanswered};
+use crate::client::{
+    ClientError, Failure, Outcome as AttemptOutcome, PartitionCall, PartitionError, Payload, Unanswered,
+};
 use crate::node::Reply;
 use crate::partition::replica::io::{Acks, Stamp};
 use crate::partition::replicas::exchange::{Addressed, Question};
@@ -44,6 +46,7 @@ const LEADER_CHANGED_REASON: &str = "no answer before the leader changed";
 pub(super) struct TargetPartition {
     pub(super) manager: Arc<PartitionManager>,
     pub(super) topic: String,
+    /// Number of the partition within its topic.
     pub(super) number: u32,
 }
 
@@ -99,7 +102,7 @@ impl ExpectedLog {
     }
 }
 
-/// The result of a request.
+/// The final result of a request, after all of its attempts.
 pub(super) struct RequestOutcome {
     /// The route of the last attempt; `None` if none was sent.
     pub(super) route: Option<Route>,
@@ -246,6 +249,7 @@ impl LeaderRequest {
         if target.manager.client().has_reached(Stage::Stopping) {
             return self.on_not_sent(target, ClientError::Closed.into());
         }
+        // This fails if too little time remains for another attempt.
         if let Err(unanswered) = self.call.begin(target.manager.client().now()) {
             return self.fail(unanswered);
         }
@@ -286,7 +290,7 @@ impl LeaderRequest {
         self.on_not_sent(target, error);
     }
 
-    /// Ends the request or backs off, after an attempt could not be sent.
+    /// Ends the request if `error` is final, and otherwise backs off, after an attempt could not be sent.
     fn on_not_sent(&mut self, target: &TargetPartition, error: PartitionError) {
         match self.call.not_sent(error) {
             Some(unanswered) => self.fail(unanswered),
@@ -365,11 +369,11 @@ impl LeaderRequest {
     }
 
     /// Handles the outcome of an attempt or of a probe.
-    fn on_outcome(&mut self, target: &TargetPartition, outcome: Outcome) {
+    fn on_outcome(&mut self, target: &TargetPartition, outcome: AttemptOutcome) {
         let (cluster_id, mut reply) = outcome;
         if matches!(self.state, State::Probing(_)) {
             reply = match reply {
-                // A successful partition reply: the leader would accept the batch.
+                // `Told` is the reply to a partition request. Success means that the leader would accept the batch.
                 Ok(Reply::Told(Ok(_))) => {
                     self.is_batch_refused = false;
                     return self.attempt(target);
@@ -531,7 +535,7 @@ impl LeaderRequest {
             }
         }
         if matches!(self.state, State::BackingOff { .. }) {
-            // Clearing the flag skips the probe.
+            // The batch itself is sent, without a probe first.
             self.is_batch_refused = false;
             self.attempt_after(target, predecessor);
         }
@@ -587,7 +591,7 @@ impl LeaderRequest {
 }
 
 /// Ends an attempt that has no answer, and returns its outcome.
-fn withdraw_attempt(pending_outcome: &mut PendingOutcome, reason: &str) -> Outcome {
+fn withdraw_attempt(pending_outcome: &mut PendingOutcome, reason: &str) -> AttemptOutcome {
     let was_never_sent = pending_outcome.withdraw();
     let reason = reason.to_owned();
     let failure = if was_never_sent { Failure::NotSent(reason) } else { Failure::Lost(reason) };

@@ -1,5 +1,7 @@
 //! Replaces certificates while a node or a client runs.
 //!
+//! To *renew* is to hand new credentials to the endpoints. To *reload* is to read the credential files, and renew if they have changed.
+//!
 //! New connections, dialed or accepted, use the new certificates, and [replace](super::rotation) the established ones.
 //! The stored TLS sessions of gossip are discarded, because resuming a session does not check the certificate again.
 
@@ -25,7 +27,7 @@ use crate::quic::{Credentials, CredentialsError, EndpointError, Identity};
 #[derive(Clone, Default)]
 pub struct CertificateReloader {
     endpoints: Arc<EndpointList>,
-    /// The endpoints of a node's built-in client. This reloader renews them, but the client's reloader owns the list.
+    /// The `endpoints` of the reloader of a node's built-in client, once there is one. This reloader renews them, too.
     client_endpoints: Arc<OnceLock<Arc<EndpointList>>>,
     /// The files that [`follow`](Self::follow) polls. The reference can be upgraded only while `follow` runs.
     watched_files: Arc<Mutex<Weak<AsyncMutex<WatchedFiles>>>>,
@@ -131,6 +133,7 @@ fn check_same_holder(endpoint: &ReloadableEndpoint, credentials: &Credentials) -
             expected: Box::new(endpoint.identity().clone()),
         });
     }
+    // `sender` is the holder of the certificate, as peers see it.
     let found = credentials.sender().principal;
     let expected = endpoint.principal();
     if found != expected {
@@ -213,7 +216,7 @@ impl CertificateReloader {
         let _ = timeout(RELOAD_NOW_TIMEOUT, reload_unless_fresh).await;
     }
 
-    /// Reloads the files, and reports the result in the log and the metrics. The first of a series of failures is retried.
+    /// Reloads the files, and reports the result in the log and the metrics. A failure after a success is retried once.
     async fn reload(&self, watched_files: &mut WatchedFiles) {
         let started_at = Instant::now();
         let mut load_result = self.read_and_renew(watched_files).await;

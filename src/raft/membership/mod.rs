@@ -46,7 +46,7 @@ pub const MEMBERS_MAX: usize = 64;
 /// Maximum number of steps in one change.
 pub const STEPS_MAX: usize = 16;
 /// Length of an encoded step, in bytes: its tag and the ID of the node.
-const STEP_BYTES: usize = 9;
+const STEP_BYTES: usize = size_of::<u8>() + size_of::<u64>();
 
 /// The encoding of [`Change::Leave`].
 const ENCODED_LEAVE: [u8; 1] = [0];
@@ -158,6 +158,7 @@ impl Step {
 
     fn to_raft(self) -> ConfChangeSingle {
         let change_type = match self {
+            // raft-rs demotes a voter that is added as a learner, and promotes a learner that is added as a node.
             Step::AddLearner(_) | Step::Demote(_) => ConfChangeType::AddLearnerNode,
             Step::Promote(_) => ConfChangeType::AddNode,
             Step::Remove(_) | Step::Suspend(_) => ConfChangeType::RemoveNode,
@@ -198,7 +199,7 @@ impl Membership {
         Membership(Box::new(MemberSets { voters: voters.into_iter().collect(), ..MemberSets::default() }))
     }
 
-    /// Returns the membership after a forced recovery.
+    /// Returns the membership after a forced recovery, which rebuilds a group that has lost its quorum from one node.
     ///
     /// `survivor` is the only voter, and all other members are removed.
     #[must_use]
@@ -310,7 +311,7 @@ impl Membership {
         let learners_do_not_vote = learners.is_disjoint(voters) && learners.is_disjoint(outgoing);
         let next_learners_are_outgoing =
             learners_next.is_subset(outgoing) && learners_next.is_disjoint(voters);
-        // Only an outgoing voter may already be removed or suspended.
+        // `outgoing` is exempt, because a voter that is being removed or suspended stays in it until joint consensus ends.
         let is_former_member = |node: &NodeId| removed.contains(node) || suspended.contains_key(node);
         let keeps_former_member = voters.iter().chain(learners).chain(learners_next).any(is_former_member);
         has_valid_size && learners_do_not_vote && next_learners_are_outgoing && !keeps_former_member

@@ -84,7 +84,7 @@ impl OpenOptions {
         let existing_metadata = volume.lookup(&path)?;
         let contents = match &existing_metadata {
             Some(_) if self.create_new => return Err(path_error(ErrorKind::AlreadyExists, &path)),
-            Some(existing_metadata) if existing_metadata.is_file() => Some(volume.folder.open(&path)?),
+            Some(metadata) if metadata.is_file() => Some(volume.folder.open(&path)?),
             Some(_) if self.is_writable() => return Err(path_error(ErrorKind::IsADirectory, &path)),
             // A directory is opened only to be synced, and has no content.
             Some(_) => None,
@@ -173,17 +173,20 @@ impl File {
     pub fn metadata(&self) -> io::Result<Metadata> {
         let length = match &self.0.contents {
             Some(contents) => Some(self.visible_length(contents)?),
+            // `Metadata` represents a directory by the absence of a length.
             None => None,
         };
         Ok(Metadata { length })
     }
 
-    /// Returns another handle, which shares the position with this one.
+    /// Returns another `File`, which shares the position with this one.
     pub fn try_clone(&self) -> io::Result<File> {
         Ok(File(Arc::clone(&self.0)))
     }
 
-    /// Returns the length of this file's `contents`. The destructors of a crashed process see an empty file, and no error.
+    /// Returns the length that the calling code sees.
+    ///
+    /// The destructors of a crashed process still run, but cannot access the disk. They see an empty file instead of an error.
     fn visible_length(&self, contents: &Mutex<SimFile>) -> io::Result<u64> {
         match lock(contents).length() {
             Err(_) if self.0.volume.has_caller_crashed() => Ok(0),
@@ -191,7 +194,6 @@ impl File {
         }
     }
 
-    /// Returns the contents, or fails for a directory.
     fn contents(&self) -> io::Result<&Mutex<SimFile>> {
         self.0.contents.as_ref().ok_or_else(|| path_error(ErrorKind::IsADirectory, &self.0.path))
     }

@@ -57,10 +57,12 @@ impl Watches {
         self.rejected_watches.push(RejectedWatch { range, position, last_index });
     }
 
-    /// Checks that a watch was rejected only if its own keys had changed. `logged_changes` is complete up to
-    /// `logged_until`.
+    /// Checks that a watch was rejected only if its own keys had changed.
+    ///
+    /// `logged_changes` are all changes in the committed log, up to and including the index `logged_until`.
     pub fn check_rejections(&self, logged_changes: &[Change<Entry>], logged_until: LogIndex) -> Verdict {
-        // A store that remembers few key prefixes attributes changes to their neighbors, too.
+        // The store remembers the last compacted change for a limited number of key prefixes. If this run has lowered that
+        // limit, a change to another key can cause a rejection.
         if is_lowered(Knob::ChangeGroups) {
             return Ok(());
         }
@@ -82,13 +84,14 @@ impl Watches {
         self.responses.iter().map(|response| response.changes.changes.len()).sum()
     }
 
-    /// Compares all responses with `logged_changes`, which is complete up to `logged_until`.
+    /// Compares all responses with `logged_changes`: all changes up to and including the index `logged_until`.
     pub fn check(&self, logged_changes: &[Change<Entry>], logged_until: LogIndex) -> Verdict {
         let mut positions_by_watch: SortedMap<u64, LogIndex> = SortedMap::new();
         for response in &self.responses {
             let WatchResponse { watch_id, after: start_position, changes: received, .. } = response;
-            let previous_position = positions_by_watch.insert(*watch_id, received.until);
-            let goes_backward = received.until < *start_position;
+            let end_position = received.until;
+            let previous_position = positions_by_watch.insert(*watch_id, end_position);
+            let goes_backward = end_position < *start_position;
             let resumes_elsewhere = previous_position.is_some_and(|position| position != *start_position);
             if goes_backward || resumes_elsewhere {
                 let description = format!(
@@ -141,7 +144,7 @@ fn matches_logged_change(delivered: &Change<Entry>, expected: &Change<Entry>) ->
 
 /// Returns whether this run has lowered a limit of the library.
 fn is_lowered(knob: Knob) -> bool {
-    // `or` returns its argument, unless the knob has a lower value.
+    // A knob overrides a limit. `Knob::or` returns the given default, unless the run has set a lower value.
     knob.or(usize::MAX) < usize::MAX
 }
 

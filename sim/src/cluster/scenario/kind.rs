@@ -1,4 +1,4 @@
-//! Kinds of runs, and how a sweep divides its CPU time among them.
+//! Kinds of runs, and how a *sweep*, which runs many seeds, divides its CPU time among them.
 //!
 //! Most bugs need three nodes and a few events (Yuan et al., OSDI 2014), and many small runs find them soonest. Other bugs
 //! need lasting faults, a cluster operation, redb, or an unusually large cluster. The seed determines the kind.
@@ -111,10 +111,10 @@ const TURMOIL_WEIGHTS: [(Kind, u64); 8] = [
     (Kind::Everything, 30),
 ];
 
-/// In the pure world, seeds below this one are long runs, so that an example that runs the first seeds does real work.
+/// In the pure world, this many seeds from 0 on are long runs, so that an example that runs the first seeds does real work.
 pub const LONG_SEED_COUNT: u64 = 4;
 
-/// Number of variants of each kind of run. The variant selects among the cases of a kind, such as its operations.
+/// Number of variants of each kind of run. A *variant* is a number that selects a case of the kind, such as which operation runs.
 pub const VARIANT_COUNT: u64 = 1000;
 const FIRST_VARIANT: u64 = 0;
 
@@ -122,7 +122,7 @@ const FIRST_VARIANT: u64 = 0;
 const GOLDEN_RATIO_FRACTION: u64 = 0x9E37_79B9_7F4A_7C15;
 
 impl Kind {
-    /// Returns the kind of a seed and its variant, a number below [`VARIANT_COUNT`]. All variants are equally frequent.
+    /// Returns `(kind, variant)` for a seed. The variant is below [`VARIANT_COUNT`], and all variants are equally frequent.
     #[must_use]
     pub fn of(seed: u64, world: WorldKind) -> (Kind, u64) {
         if world == WorldKind::Pure && seed < LONG_SEED_COUNT {

@@ -1,7 +1,7 @@
 //! A model of three replicas that is small enough for an [exhaustive search](crate::kit::search::explore) of all event orders.
 //!
 //! A follower has one fetch in flight at a time, and sends the next one after the answer. A node applies either the
-//! next change of the metadata or all of them. Messages may be delayed for ever.
+//! next *view* (version) of the metadata or the latest one. Messages may be delayed for ever.
 
 use core::hash::{Hash, Hasher};
 
@@ -49,17 +49,17 @@ pub enum Event {
     Produce(usize),
     /// This node sends a fetch to its leader.
     Fetch(usize),
-    /// The message with this hash arrives.
+    /// The message with this fingerprint arrives.
     Deliver(u64),
-    /// The message with this hash arrives, and remains in flight to arrive again.
+    /// The message with this fingerprint arrives, and remains in flight to arrive again.
     Repeat(u64),
     /// The disk of this node starts or completes a sync.
     Sync(usize),
-    /// This node applies a later version of the metadata.
+    /// This node applies a later view of the metadata.
     ApplyMetadata {
         /// Index of the host.
         host: usize,
-        /// The version, as an index into `World::views`.
+        /// Index into `World::views`.
         view: usize,
     },
     /// This node crashes.
@@ -112,13 +112,15 @@ impl Small {
             }
         }
         if let Some(replica) = &host.replica {
+            // `Replica::fetch` only builds the next request. It returns `None` unless the replica is a follower that may send one.
             if !self.has_fetch_in_flight(host_index) && replica.fetch().is_some() {
                 events.push(Event::Fetch(host_index));
             }
             if host.is_dirty || host.pending_sync.is_some() {
                 events.push(Event::Sync(host_index));
             }
-            if remaining.records > 0 && replica.leads().is_some() {
+            let is_leader = replica.leads().is_some();
+            if remaining.records > 0 && is_leader {
                 events.push(Event::Produce(host_index));
             }
         }
@@ -139,7 +141,8 @@ impl Small {
         if !is_fenced && remaining.fences > 0 {
             events.push(Event::Fence(host_index));
         }
-        if is_fenced && host.node_epoch == Some(node_metadata.epoch) {
+        let has_current_registration = host.node_epoch == Some(node_metadata.epoch);
+        if is_fenced && has_current_registration {
             events.push(Event::Unfence(host_index));
         }
     }

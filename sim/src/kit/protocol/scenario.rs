@@ -42,7 +42,7 @@ pub struct Scenario {
     format: u64,
     /// Seed for everything that the other fields do not determine, such as delays, losses and requests.
     pub seed: u64,
-    /// Number of nodes.
+    /// Number of nodes. They are numbered from 1.
     pub nodes: u64,
     /// The fault plan: each fault with its start and end time.
     pub faults: Vec<Window>,
@@ -72,8 +72,10 @@ impl Scenario {
         let setting = protocol.setting();
         setting.assert_valid();
         let scenario_seed = Seed::new(seed).child("protocol scenario", 0);
-        let node_count_end = *setting.nodes.end() + 1; // exclusive
-        let node_count = scenario_seed.stream("nodes", 0).between(*setting.nodes.start(), node_count_end);
+        let node_count_min = *setting.nodes.start();
+        let node_count_max = *setting.nodes.end();
+        // `between` excludes its upper bound.
+        let node_count = scenario_seed.stream("nodes", 0).between(node_count_min, node_count_max + 1);
         let tolerated_kinds: Vec<FaultKind> =
             KINDS.iter().copied().filter(|kind| protocol.survives(*kind)).collect();
         let fault_rng = scenario_seed.stream("faults", 0);
@@ -112,7 +114,9 @@ impl Scenario {
         Seed::new(self.seed).child("protocol run", 0)
     }
 
-    /// Checks the nodes and faults against the setting of the protocol. The error describes the first invalid value.
+    /// Checks the nodes and faults against the protocol's [setting](Protocol::setting), its simulation parameters.
+    ///
+    /// The error describes the first invalid value.
     fn validate<P: Protocol>(&self, protocol: &P) -> Result<(), String> {
         let setting = protocol.setting();
         if !setting.nodes.contains(&self.nodes) {

@@ -75,8 +75,8 @@ impl GossipState {
         let description = Description { address: cx.config.address.clone() };
         let mut config = gossip.swim_config(cx.config.id, cx.boot, description.encode());
         config.address = address;
-        // After a forced recovery or a restore from this node, its seed nodes may belong to the old cluster, which may still run
-        // and have a member with the same ID.
+        // If the cluster was recovered or restored from this node's data, the configured seed nodes may belong to the old
+        // cluster, which may still run and have a member with the same ID.
         let is_recovered_from_this_node =
             cx.cluster_state.forced_recovery().is_some_and(|recovery| recovery.survivor == cx.config.id);
         if is_recovered_from_this_node {
@@ -110,11 +110,12 @@ impl GossipState {
         let address = swim.record().address;
         let is_live = swim.member(node).is_some_and(|member| member.state.is_live());
         if !is_live && !self.is_leaving && !cx.was_removed(node) {
-            cx.send_to(node, PeerMessage::Meet { address });
+            let introduction = PeerMessage::Meet { address };
+            cx.send_to(node, introduction);
         }
     }
 
-    /// Advertises the address that the search has found, or begins to gossip with it.
+    /// Advertises the address that [`OwnAddress`] has found, or begins to gossip with it.
     fn move_to_address(&mut self, cx: &mut Context, address: SocketAddr) {
         match &mut cx.swim {
             Some(swim) => {
@@ -141,7 +142,7 @@ impl Part for GossipState {
             self.swim_deadline = swim.deadline();
         }
         if self.next_introduction_at.is_some_and(|at| at <= cx.now) {
-            // SWIM retries dead members at the same interval.
+            // `heal_interval` is the interval at which SWIM retries dead members.
             self.next_introduction_at =
                 cx.config.gossip.as_ref().map(|gossip| cx.now + gossip.timing.heal_interval);
             for node in cx.links.connected_nodes() {

@@ -1,4 +1,7 @@
 //! Requests of a [`Consumer`] that do not move it: offsets, searches and deletions.
+//!
+//! A [`Question`] is a request to a partition's leader. [`ConsumeFailure::TooLate`] is a timeout, which is safe to retry.
+//! A position is *validated*, or *checked*, once the leader's log is known not to have diverged before it.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -75,7 +78,7 @@ impl Consumer {
         // A leader adds whole seconds to its last reading of the clock, so a timestamp can be one second too early.
         let WallSeconds(seconds) = time;
         let earliest_timestamp = WallSeconds(seconds.saturating_sub(1));
-        // With `Question::Search`, the leader narrows the range to bisect. It needs the same feature level as batch fencing.
+        // With `Question::Search`, the leader narrows the range to bisect. The feature level of batch fencing introduced it, too.
         let can_search = self.target.manager.supports_batch_fencing();
         let search_range = if can_search {
             offsets_of(self.request(Question::Search(earliest_timestamp)).await?)?
@@ -115,6 +118,7 @@ impl Consumer {
                 from: middle,
                 bytes: ONE_BATCH_BYTES,
                 wait: HIGH_WATERMARK_WAIT,
+                // Only the leader may answer.
                 from_anybody: false,
             };
             match self.request(Question::Plain(PartitionRequest::Consume(consume))).await {
@@ -193,7 +197,7 @@ impl Consumer {
         let Some(position) = self.position().cloned() else { return Ok(None) };
         let has_no_record_to_compare = position.has_no_epochs() || position.offset().value() == 0;
         if has_no_record_to_compare {
-            // The request still fails if the topic or the cluster is another one.
+            // This probe only checks that the topic and the cluster are still the same. Its answer does not matter.
             return match self.request(Question::Epoch(Consume::LOG_START_PROBE)).await {
                 Ok(_) | Err(ConsumeFailure::Refused(PartitionRequestError::OutOfRange { .. })) => Ok(None),
                 Err(failure) => Err(failure),
@@ -270,8 +274,8 @@ impl Consumer {
         };
         match outcome.cluster_id {
             Some(cluster_id) => cluster_id != expected_cluster_id,
-            // A cluster gets its ID at the feature level of exchanges. The position has an ID, so a cluster below that level
-            // is another one.
+            // The feature level that introduced exchanges (bundled requests) also gave each cluster an ID. The position has a
+            // cluster ID, so it cannot come from a cluster below that level.
             None => !self.target.manager.supports_exchanges(),
         }
     }

@@ -82,7 +82,8 @@ impl Export<'_> {
             }
         };
         let advice = "does not support backups over the network; upgrade it, or stop it and back up its data directory";
-        // If no node could serve the request, a node that was too old is the most useful explanation.
+        // If no node could serve the request, a node that was too old is the most useful explanation. Its `Failure::Refused`
+        // can surface as the denial `Untrusted`.
         let found_no_usable_node =
             matches!(error, ClientError::Unavailable(_)) || error.denial() == Some(DenialKind::Untrusted);
         if found_no_usable_node && let Some(address) = outdated_address {
@@ -91,18 +92,30 @@ impl Export<'_> {
         Err(error.into())
     }
 
-    /// Copies the snapshot, the entries and the database.
+    /// Copies the snapshot, the entries and the database. `owner` is the node whose store the backup represents.
     pub(super) async fn copy(&self, owner: &Owner, output: &mut Output<'_>) -> Result<(), OnlineBackupError> {
         let ExportSource {
-            standing, snapshot: snapshot_position, membership, term, last: last_index, ..
+            standing: formation_state,
+            snapshot: snapshot_position,
+            membership,
+            term,
+            last: last_index,
+            ..
         } = self.source.clone();
-        // The head has neither the snapshot's state nor the entries, which get frames of their own.
+        // The head is the frame with the Raft metadata. The snapshot's state and the entries get frames of their own.
         let snapshot = Snapshot { at: snapshot_position, membership, state: Bytes::new() };
         let hard_state = HardState { term, vote: None, commit: last_index };
-        let head = Head { owner: owner.clone(), snapshot, entries: Vec::new(), hard_state, standing };
-        // The head is written after the snapshot and the entries, and before the database.
+        let head = Head {
+            owner: owner.clone(),
+            snapshot,
+            entries: Vec::new(),
+            hard_state,
+            standing: formation_state,
+        };
+        // The head is written after the snapshot and the entries: before the database, or last if there is no database.
         let mut pending_head = Some(BackupFrame::Head(Box::new(head)));
         let mut next_fragment_number = 0;
+        // The first frame marks this as the backup of a cluster, not of a single node.
         output.writer.write_frame(&BackupFrame::OfCluster)?;
         let interrupted_error =
             |reason| OnlineBackupError::Interrupted { address: self.address.clone(), reason };

@@ -17,7 +17,7 @@ use rivven_cluster::sorted_map::SortedMap;
 /// The key `rivven.`, which sorts just before the prefix of the system keys, `rivven/`.
 const KEY_BEFORE_SYSTEM_KEYS: &[u8] = b"rivven.";
 
-/// Keys, each with its entry and its version, which counts the writes since its creation.
+/// Maps each key to `(entry, version)`. The version counts the writes since the key was created.
 pub(crate) type Keys = SortedMap<Bytes, (Entry, u64)>;
 
 /// The context in which a command is applied.
@@ -25,7 +25,7 @@ pub(crate) type Keys = SortedMap<Bytes, (Entry, u64)>;
 pub struct CommandContext {
     /// Log index of the command.
     pub at: LogIndex,
-    /// The session in which the command was sent.
+    /// ID of the session in which the command was sent, which is the log index at which the session was opened.
     pub session: Option<LogIndex>,
     /// Feature level of the cluster.
     pub level: u16,
@@ -89,7 +89,7 @@ impl Model {
         Ok(Transacted { is_met: do_conditions_hold, at: context.at, outcomes })
     }
 
-    /// Deletes the keys of a session that ends at an index.
+    /// Deletes the keys of a session that ends at `index`.
     pub(crate) fn on_session_end(&mut self, index: LogIndex, session: LogIndex) {
         let ephemeral_keys: Vec<Bytes> = self.ephemeral_keys_of(session).cloned().collect();
         for key in ephemeral_keys {
@@ -98,7 +98,7 @@ impl Model {
     }
 
     fn entry(&self, key: &[u8]) -> Option<&Entry> {
-        self.keys.get(key).map(|(entry, _)| entry)
+        self.keys.get(key).map(|(entry, _version)| entry)
     }
 
     /// Returns the version of a key, which is 0 if the key is absent.
@@ -121,7 +121,7 @@ impl Model {
         range.contains(key) && !is_hidden
     }
 
-    /// Returns the keys that a range [covers](Self::covers), with their entries.
+    /// Returns the keys that a range includes, with their entries.
     pub(crate) fn keys_in(&self, range: &Range) -> impl Iterator<Item = (&Bytes, &Entry)> {
         self.entries().filter(|(key, _)| self.covers(range, key))
     }
@@ -220,7 +220,7 @@ impl Model {
         let previous_entry = self.entry(&key);
         let created = previous_entry.map_or(modified, |entry| entry.created);
         let previous_owner = previous_entry.and_then(|entry| entry.session);
-        // From that level on, a system key, such as that of a lock, keeps its owner even if another session writes it.
+        // From `INDEXES` on, a system key, such as that of a lock, keeps its owner even if another session writes it.
         let keeps_owner = self.level >= INDEXES && key.starts_with(SYSTEM_PREFIX.as_bytes());
         let session = if keeps_owner && previous_owner.is_some() {
             previous_owner
@@ -232,7 +232,7 @@ impl Model {
         self.replace_entry(context.at, key, Some(Entry { value, created, modified, session }))
     }
 
-    /// Replaces the entry of a key with `new_entry`, or deletes it if that is `None`. Records the change, and returns the
+    /// Replaces the entry of a key with `new_entry`, or deletes the key for `None`. Records the change, and returns the
     /// previous entry.
     fn replace_entry(&mut self, index: LogIndex, key: Bytes, new_entry: Option<Entry>) -> Option<Entry> {
         // Below the feature level `SYSTEM_KEYS`, writes are not counted, and each key has version 1.
