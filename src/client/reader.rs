@@ -262,6 +262,8 @@ impl Reader {
     }
 
     /// Validates the position against the answer, and advances it past the answer's batches if they continue it.
+    ///
+    /// From here on, [`ReaderStep::Records`] is always empty, because the caller decodes the batches.
     fn compare_with_log(
         &mut self,
         partition: PartitionId,
@@ -274,6 +276,7 @@ impl Reader {
         // A reader that starts at a given offset gets its position with the first answer.
         let position =
             self.position.get_or_insert_with(|| RecordPosition::new(partition, fetch_offset)).clone();
+        // The topic was deleted and created again.
         if position.partition() != partition {
             return ReaderStep::Stopped(Discontinuity::Replaced, Reader::new(StartAt::Earliest));
         }
@@ -308,12 +311,10 @@ impl Reader {
         epoch: LeaderEpoch,
         answer: &Result<Answer, PartitionRequestError>,
     ) -> ReaderStep {
-        let start_offset = if self.start != Some(StartAt::Latest) {
-            log_start_in(answer)
-        } else if let Ok(Answer::Offsets { high_watermark, .. }) = answer {
-            Some(*high_watermark)
+        let start_offset = if self.start == Some(StartAt::Latest) {
+            if let Ok(Answer::Offsets { high_watermark, .. }) = answer { Some(*high_watermark) } else { None }
         } else {
-            None
+            log_start_in(answer)
         };
         let Some(start_offset) = start_offset else {
             return match answer {
@@ -326,6 +327,7 @@ impl Reader {
         ReaderStep::Again
     }
 
+    /// Handles the batches that the leader of `epoch` has returned for `fetch_offset`.
     fn on_batches(
         &mut self,
         mut position: RecordPosition,
@@ -376,6 +378,7 @@ impl Reader {
         if has_new_records {
             self.start = None;
         }
+        // A probe that has returned only records before the position has merely validated it.
         if is_probe && !has_new_records { ReaderStep::Again } else { ReaderStep::Records(Vec::new()) }
     }
 

@@ -127,8 +127,12 @@ impl<S: StateMachine> Node<S> {
 
 impl<S> fmt::Debug for Node<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut debug = f.debug_struct("Node");
-        debug.field("id", &self.core.cx.config.id).field("formation", &self.core.cx.formation.standing());
-        debug.field("raft", &self.core.cx.raft).finish_non_exhaustive()
+        let cx = &self.core.cx;
+        let bootstrap_state = cx.formation.standing();
+        f.debug_struct("Node")
+            .field("id", &cx.config.id)
+            .field("formation", &bootstrap_state)
+            .field("raft", &cx.raft)
+            .finish_non_exhaustive()
     }
 }

@@ -21,6 +21,8 @@ use crate::kit::runtime::choice::pick;
 
 /// Time for which a process may run after SIGTERM. It exceeds the longest shutdown of a node.
 const GRACE_PERIOD_MS: u64 = 60_000;
+/// How an exit affects the disk and the connections: as after a kill, the host stays up and keeps its page cache.
+const WITHOUT_POWER_LOSS: CrashMode = CrashMode::Killed;
 
 /// Runs the program of one host, and restarts it when its process ends.
 pub(super) struct Supervisor {
@@ -37,7 +39,7 @@ pub(super) struct Supervisor {
     earliest_restart_at: u64,
     /// The error of the latest process that has returned one.
     last_error: Option<ExitError>,
-    /// How long the earlier processes have run, which shows whether the program has ever started.
+    /// How long the earlier processes have run, which shows whether the program fails at each start.
     lifetimes: Lifetimes,
     pending_crash: Option<PendingCrash>,
 }
@@ -87,6 +89,7 @@ impl Supervisor {
         }
     }
 
+    /// Returns whether the host has had a process.
     pub(super) fn has_started(&self) -> bool {
         self.process_count > 0
     }
@@ -123,7 +126,7 @@ impl Supervisor {
         });
     }
 
-    /// Runs the process for a millisecond. `is_any_fault_active` is whether a fault is active on any host.
+    /// Runs the process for a millisecond. `is_any_fault_active` includes the faults of other hosts.
     pub(super) fn step(&mut self, now: u64, is_any_fault_active: bool) {
         let Some(running) = &mut self.running_process else { return };
         running.is_paused = false;
@@ -154,6 +157,7 @@ impl Supervisor {
                     self.lifetimes.record_error(running.age_ms, running.age_at_first_fault_ms);
                 }
                 self.finish_exited_process(now, &format!("the process exits with an error: {error}"));
+                // A situation is a text that `Simulation::sometimes` requires to occur in some run.
                 self.journal.update_tally(|tally| tally.record_situations(&error));
                 self.last_error = Some(ExitError { exited_at: now, message: error });
             }
@@ -227,9 +231,11 @@ impl Supervisor {
         }
     }
 
-    /// Carries out the pending crash if it is due at `now`, or regardless of its time if `is_outside_fault_period`.
+    /// Carries out the pending crash if it is due: its time has come, or the period in which faults may occur is over.
     pub(super) fn complete_crash_if_due(&mut self, now: u64, is_outside_fault_period: bool) {
-        if self.pending_crash.as_ref().is_some_and(|crash| is_outside_fault_period || crash.due_at <= now) {
+        let Some(crash) = &self.pending_crash else { return };
+        let is_due = is_outside_fault_period || crash.due_at <= now;
+        if is_due {
             self.complete_crash();
         }
     }
@@ -252,8 +258,11 @@ impl Supervisor {
     /// Describes how the program has failed at each start, if it has.
     pub(super) fn describe_failure_to_start(&self) -> Option<String> {
         let error = &self.last_error.as_ref()?.message;
-        // `Lifetimes` expects an age of 0 if no process is running.
-        let running_age_ms = self.running_process.as_ref().map_or(0, |running| running.age_ms);
+        let running_age_ms = match &self.running_process {
+            Some(running) => running.age_ms,
+            // An age of 0 outlives no error, so the earlier processes alone decide.
+            None => 0,
+        };
         if !self.lifetimes.has_never_started(running_age_ms) {
             return None;
         }
@@ -309,14 +318,13 @@ impl Supervisor {
         // Unlike after a crash, everything that the process has sent leaves the host.
         self.context.messages.flush(self.kernel.id);
         // The destructors of its tasks can still flush their files.
-        journal.step(self.lane(), || journal.run_as_exiting(|| self.drop_process(CrashMode::Killed)));
+        journal.step(self.lane(), || journal.run_as_exiting(|| self.drop_process(WITHOUT_POWER_LOSS)));
         self.kernel.complete_disk_operations();
-        // As after a kill, the completed writes stay in the page cache.
-        self.crash_disk(CrashMode::Killed);
+        self.crash_disk(WITHOUT_POWER_LOSS);
         self.delay_restart(now);
     }
 
-    /// Applies the end of the process to its disk. `crash_mode` decides which unsynced writes survive.
+    /// Takes the disk away from the process that ends. `crash_mode` decides which unsynced writes survive.
     fn crash_disk(&self, crash_mode: CrashMode) {
         self.kernel.hardware.cut(crash_mode, self.process_seed().stream("cut", self.journal.now()));
     }

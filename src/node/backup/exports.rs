@@ -6,6 +6,8 @@
 //!   End, or a long silence ─► job: release everything
 //! ```
 //!
+//! The state is encoded in *parts*, and each part travels in one or more *fragments*.
+//!
 //! An export shares its memory with the node, so it begins in one short step and needs no new snapshot. It does not depend on
 //! the node's role, and it outlives log compaction. The view of the database is opened first, so the pinned entries
 //! include every command that the view reflects.
@@ -137,7 +139,7 @@ impl Exports {
         result: ExportResult,
         data: &[u8],
     ) {
-        // This job belongs to a released export. A session with the same ID is a new export, and waits for another job.
+        // This job has freed a released export. A session with the same ID is a new export, and waits for another job.
         if result == ExportResult::Dropped {
             return;
         }
@@ -153,6 +155,7 @@ impl Exports {
                 }
             },
             ExportResult::NotNow | ExportResult::Dropped => cx.reject_request(request_id, Rejection::Busy),
+            // The node has closed the view of the database. Clients of earlier releases know only `Failed`.
             ExportResult::Revoked => send_result(cx, request_id, export_id, ExportResult::Failed, data),
             ExportResult::Fragment { .. }
             | ExportResult::Complete
@@ -198,12 +201,14 @@ fn pin_snapshot_and_entries(
     if last_index < session.required_index {
         return None;
     }
+    let bootstrap_state = cx.formation.standing().clone();
+    let soft_state = raft.standing();
     let source = ExportSource {
         node: cx.config.id,
-        standing: cx.formation.standing().clone(),
+        standing: bootstrap_state,
         snapshot: snapshot.at,
         membership: snapshot.membership.clone(),
-        term: raft.standing().term,
+        term: soft_state.term,
         last: last_index,
         has_database: cx.has_database,
     };

@@ -1,4 +1,7 @@
 //! Finds records for followers and consumers, in memory or on the disk.
+//!
+//! A *reader* is a follower whose fetch is parked until there are records, or a consumer that waits for them. A consumer's
+//! request may come in an *exchange*, which bundles requests, and whose answers collect in a [mailbox](super::mailboxes).
 
 use core::ops::Range;
 
@@ -112,6 +115,7 @@ impl Replicas {
             self.mailboxes.release(origin, pending_read.reserved_bytes);
         }
         let hosted = self.hosted.get_mut(&pending_read.partition)?;
+        // The replica may have been removed and created again since.
         if hosted.incarnation != pending_read.incarnation {
             return None;
         }
@@ -130,9 +134,11 @@ impl Replicas {
         else {
             return;
         };
+        // The replica is processed again, even if the result is discarded.
         self.touched.insert(partition);
-        let is_stale = self.replica(partition).is_none_or(|replica| replica.truncations() != truncations);
-        if is_stale || batches.is_empty() {
+        let Some(replica) = self.replica(partition) else { return };
+        let was_truncated_since = replica.truncations() != truncations;
+        if was_truncated_since || batches.is_empty() {
             return;
         }
         // If the log was truncated in the middle of the last batch, the disk may still have had the whole batch. Only its records
@@ -142,6 +148,7 @@ impl Replicas {
             && disk_end < last_batch.end()
         {
             let valid_count = disk_end.value() - last_batch.first.value();
+            // The conversion cannot fail, because the valid records are fewer than those of the batch.
             last_batch.count = u32::try_from(valid_count).unwrap_or(last_batch.count);
         }
         match reader {

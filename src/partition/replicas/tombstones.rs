@@ -59,7 +59,7 @@ struct Deletion {
 }
 
 impl Tombstones {
-    /// Recovers the state from the stored logs, and adds the producers of the tombstones to those of the partition's `partition_log`.
+    /// Recovers the state from the stored logs, and adds the producers of the tombstones to those of `partition_log`.
     pub(super) fn recover(partition_log: &mut Stored, tombstone_log: Option<Stored>) -> Tombstones {
         let Some(Stored { end, mut producers, .. }) = tombstone_log else {
             return Tombstones { start: partition_log.start, ..Tombstones::default() };
@@ -111,13 +111,17 @@ impl Tombstones {
         log_start: Offset,
         deleted_batches: &[(ProducerId, Written)],
     ) -> Vec<What> {
-        let removal = self.has_log().then_some(What::Remove);
+        let mut changes = Vec::new();
+        if self.has_log() {
+            changes.push(What::Remove);
+        }
         *self = Tombstones {
             start: log_start,
             has_untimed_deletion: !deleted_batches.is_empty(),
             ..Tombstones::default()
         };
-        removal.into_iter().chain(self.append(deleted_batches)).collect()
+        changes.extend(self.append(deleted_batches));
+        changes
     }
 
     /// Returns the changes that append a tombstone for each batch, with fillers between them.
@@ -125,6 +129,7 @@ impl Tombstones {
         let mut changes = Vec::new();
         for (producer, batch) in deleted_batches {
             match self.gap_before(batch.first) {
+                // The batch directly follows the last tombstone.
                 Some(Gap { count: 0, .. }) => {}
                 Some(Gap { first, count }) => {
                     let no_producer = None;
@@ -173,6 +178,7 @@ impl Tombstones {
         }
         let expired_count =
             self.deletions.partition_point(|deletion| deletion.window_start + retry_window <= now);
+        // All expired deletions are removed, and the last one has the highest offset.
         let last_expired_deletion = self.deletions.drain(..expired_count).next_back()?;
         let expired_until = last_expired_deletion.start;
         producers.trim(expired_until);

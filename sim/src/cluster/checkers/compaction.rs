@@ -22,7 +22,7 @@ const ENTRY_OVERHEAD_BYTES: u64 = 200;
 #[derive(Default)]
 pub struct Compaction {
     /// The setting for how many bytes of entries a node may keep although its snapshot covers them. A node with a larger
-    /// snapshot may keep as many bytes as that has. `None` if the setting is unknown, which disables the checks.
+    /// snapshot may keep up to the size of the snapshot. `None` if the setting is unknown, which disables the checks.
     retained_bytes_max: Option<u64>,
     /// Length of the command in each committed entry.
     command_lengths: SortedMap<LogIndex, u64>,
@@ -51,7 +51,7 @@ struct Transfer {
 }
 
 impl Compaction {
-    /// Creates the checker for nodes that keep so many bytes of entries behind a snapshot.
+    /// Creates the checker for nodes that keep `configured_retention_bytes` of entries behind a snapshot.
     pub fn new(configured_retention_bytes: u64) -> Compaction {
         Compaction { retained_bytes_max: Some(configured_retention_bytes), ..Compaction::default() }
     }
@@ -76,11 +76,11 @@ impl Compaction {
             Input::SnapshotSaved => log.has_new_snapshot = true,
             Input::Message {
                 from,
-                message: Message::Transfer(SnapshotMessage::Received { at, is_done, .. }),
+                message: Message::Transfer(SnapshotMessage::Received { at: snapshot_position, is_done, .. }),
             } => {
                 if let Some(transfer) = log.transfers.get_mut(&from.value()) {
-                    let is_progress = transfer.snapshot_index == at.index && !is_done;
-                    transfer.acknowledged_at = is_progress.then_some(now);
+                    let is_in_progress = transfer.snapshot_index == snapshot_position.index && !is_done;
+                    transfer.acknowledged_at = is_in_progress.then_some(now);
                 }
             }
             // A transfer ends when the follower accepts entries again, or is unreachable.
@@ -124,7 +124,7 @@ impl Compaction {
         }
     }
 
-    /// Checks what `node` has kept if it has compacted its log in this step. `first_index` is that of its first entry in memory.
+    /// Checks what `node` has kept if it has compacted its log in this step. Its entries in memory begin at `first_index`.
     pub fn on_step_end(&mut self, node: u64, first_index: Option<LogIndex>, now: Duration) -> Verdict {
         let log = self.nodes.entry(node).or_default();
         let previous_first_index = core::mem::replace(&mut log.first_index, first_index);
@@ -169,10 +169,9 @@ impl Compaction {
             let needed_entry_count = snapshot_index.value().saturating_sub(sent_snapshot_index.value());
             let needed_bytes =
                 command_bytes_from(first_needed_index) + needed_entry_count * ENTRY_OVERHEAD_BYTES;
-            if is_progressing
-                && dropped_indexes.contains(&first_needed_index)
-                && needed_bytes <= retained_bytes_max
-            {
+            let has_dropped_needed_entry = dropped_indexes.contains(&first_needed_index);
+            let would_have_fit = needed_bytes <= retained_bytes_max;
+            if is_progressing && has_dropped_needed_entry && would_have_fit {
                 let description = format!(
                     "node {node} drops the entries after {sent_snapshot_index}, whose snapshot it sends to {follower}"
                 );

@@ -188,8 +188,8 @@ impl Mark {
     /// Returns whether a world can reach the mark.
     ///
     /// The pure world, which drives sans-IO nodes, reaches all marks. The turmoil world runs nodes over QUIC with real
-    /// TLS, so it has no forged messages. It does not inspect what its store keeps of a batch, which node answers a
-    /// client, nor the counters of a node that has stopped.
+    /// TLS, so it has no forged messages. It also does not inspect what its store keeps of a batch, which node answers a
+    /// client, or the counters of a node that has stopped.
     pub fn is_of(self, world: WorldKind) -> bool {
         let needs_pure_world = matches!(
             self,
@@ -401,13 +401,14 @@ impl Coverage {
                 Answer::Consumed { .. } | Answer::Offsets { .. } => {}
             }
         }
+        let is_partition_reply = reply.is_of_records();
         match reply {
             Reply::Unknown => reachable!(self, FateUnknown),
             Reply::Rejected(Rejection::NotLeader { leader: Some(_), .. }) => reachable!(self, NotLeaderHint),
             Reply::Rejected(Rejection::Busy) => reachable!(self, Busy),
             Reply::Rejected(Rejection::NotFormed) => reachable!(self, NotFormed),
             Reply::Rejected(Rejection::Unconfirmed) => reachable!(self, ReadUnconfirmed),
-            Reply::Answer { .. } if !reply.is_of_records() => reachable!(self, ReadAnswered),
+            Reply::Answer { .. } if !is_partition_reply => reachable!(self, ReadAnswered),
             Reply::Rejected(_)
             | Reply::Answer { .. }
             | Reply::Done { .. }
@@ -459,6 +460,7 @@ impl Coverage {
                 // `why` is the reason for the last change of the partition's leader.
                 match partition.why {
                     Why::Fenced(_) => reachable!(self, LedByAnother),
+                    // An election on request, such as a preferred leader election.
                     Why::Elected => reachable!(self, LeaderReturned),
                     _ => {}
                 }
@@ -494,7 +496,9 @@ impl Coverage {
             Event::ReaderDropped { .. } => reachable!(self, ReaderDropped),
             Event::DatabaseAdopted { .. } => reachable!(self, DatabaseAdopted),
             Event::Resigning { .. } => reachable!(self, Resigned),
+            // The cluster has admitted the node.
             Event::TakenIn => reachable!(self, TakenIn),
+            // So many nodes seem to have failed that the controller fences them one at a time.
             Event::ManySeemGone => reachable!(self, ManySeemedGone),
             Event::Halted { reason: Halt::Removed } => reachable!(self, PutOut),
             Event::Halted { reason: Halt::Outdated(_) } => reachable!(self, Outdated),

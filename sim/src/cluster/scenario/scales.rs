@@ -13,6 +13,9 @@ use super::kind::Scale;
 use super::shape::{Shape, Store};
 use crate::kit::runtime::choice::pick;
 
+/// Size below which the parts of a snapshot count as [tiny](Shape::has_tiny_limits).
+const NORMAL_SNAPSHOT_PART_BYTES_MIN: u64 = 1000;
+
 /// The one workload that a run below [`Scale::Full`] has besides the application's clients.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum MainWorkload {
@@ -31,7 +34,7 @@ impl Shape {
     pub(super) fn reduce_load(&mut self, rng: &mut Stream) {
         self.heartbeat = rng.between(40, 51);
         self.clients = rng.between(2, 4);
-        // After the faults, the clients multiply their pauses by `pace`.
+        // After the faults, the clients multiply their pauses by `pace`. With `keeps_pace`, they do so until the run ends.
         self.keeps_pace = true;
         self.pace = *pick(rng, &[1, 4, 4, 4, 4, 4]);
     }
@@ -68,7 +71,7 @@ impl Shape {
             &[ClientsOnly, ClientsOnly, Records, Records, Records, Coordination, Coordination, Group],
         );
         let needs_partitions = matches!(workload, Records | Group);
-        // Nodes have partitions only if they send heartbeats for them.
+        // `beat_interval` is the interval of the heartbeats to the controller. Without them, nodes have no partitions.
         self.beat_interval = if needs_partitions { *pick(rng, &[100, 300]) } else { 0 };
         self.coordinators = if workload == Coordination { coordination_client_count } else { 0 };
         self.group_members = if workload == Group { group_member_count } else { 0 };
@@ -81,7 +84,7 @@ impl Shape {
             // Raises the limits until they are no longer tiny.
             self.append_bytes_max = self.append_bytes_max.max(200);
             self.appends_in_flight_max = self.appends_in_flight_max.max(4);
-            self.snapshot_part_bytes = self.snapshot_part_bytes.max(1000);
+            self.snapshot_part_bytes = self.snapshot_part_bytes.max(NORMAL_SNAPSHOT_PART_BYTES_MIN);
         }
     }
 
@@ -89,10 +92,10 @@ impl Shape {
     pub(crate) fn has_tiny_limits(&self) -> bool {
         // Less than a transaction per round trip.
         let has_tiny_window = self.appends_in_flight_max == 1 && self.append_bytes_max <= 200;
-        // Each append has one entry, and more than one in ten disk writes is slow.
+        // Each append has one entry, and disk writes are often slow: one in `slow_write_in` of them.
         let has_slow_appends = self.append_bytes_max == 1 && self.slow_write_in < 10;
         // Snapshots include the history of the key-value store. In such small parts, they would reach a new member too late.
-        let has_tiny_parts = self.snapshot_part_bytes < 1000;
+        let has_tiny_parts = self.snapshot_part_bytes < NORMAL_SNAPSHOT_PART_BYTES_MIN;
         has_tiny_window || has_slow_appends || has_tiny_parts
     }
 

@@ -166,6 +166,7 @@ impl WorkloadEvent {
             WorkloadEvent::Health { began_ns, health } => checkers.on_health_report(began_ns, *health),
             WorkloadEvent::Exempt(exemption) => checkers.exempt(exemption),
             WorkloadEvent::FaultTookEffect(id, kind) => {
+                // A procedure whose effect is reported has been exercised, which counts as a check of its rule.
                 if kind.is_procedure() {
                     checkers.count_check(Rule::Procedures);
                 }
@@ -230,7 +231,7 @@ struct State {
 impl WorldHandle {
     pub(crate) fn new(shape: &Shape, faults: &[Window]) -> WorldHandle {
         let has_procedure = faults.iter().any(|window| window.fault.kind().is_procedure());
-        // The operator has not named a goal yet, but the run must already wait for the procedures.
+        // The description is empty until the operator begins, but the run must already wait for the procedures.
         let awaited_condition = has_procedure.then(String::new);
         let state = State { operator_goal: awaited_condition, ..State::default() };
         let shared = Shared {
@@ -365,6 +366,7 @@ impl Actor {
 
     /// Like [`Actor::one_in`], but returns `false` whenever the run allows no faults.
     pub(crate) fn injects_fault_one_in(&self, denominator: u64) -> bool {
+        // A graceful trial is a run without any fault.
         let are_faults_allowed = self.phase() == Phase::Faults && self.shape().trial != Some(Trial::Graceful);
         are_faults_allowed && self.one_in(denominator)
     }
@@ -519,6 +521,7 @@ impl Actor {
     /// Shuts the node of a host down, and waits until it has stopped.
     pub(crate) async fn stop_node(&self, host: u64) {
         self.report(WorkloadEvent::HostCommanded(host, HostCommand::Stop));
+        // Removing the host consumes the report, so that a later stop waits again.
         self.world.wait_for(|state| state.stopped_hosts.remove(&host)).await;
     }
 
@@ -540,7 +543,7 @@ impl Actor {
     }
 }
 
-/// Draws the lifetime of a session. In a [`Trial`], calls must not fail, so the session must outlast a failover.
+/// Draws the lifetime of a session. A [`Trial`] is a run in which no call may fail, so there it must outlast a failover.
 pub(super) fn random_session_lifetime(actor: &Actor) -> Duration {
     if actor.shape().trial.is_some() {
         return actor.call_timeout();

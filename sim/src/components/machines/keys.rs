@@ -1,4 +1,6 @@
 //! Draws commands and queries of the key-value store, and compares their results with its model.
+//!
+//! In the store's types, `at` is a log index: the one at which a change was made, or the past one at which a scan reads.
 
 use bytes::Bytes;
 use rivven_cluster::StateMachine;
@@ -97,7 +99,8 @@ impl KeyValueChecker {
     /// Draws the index of one of the last ten changes, but none before the start of the history. `None` if there is no such change.
     fn random_past_index(&self, rng: &mut Stream) -> Option<LogIndex> {
         let recent_change = self.model.changes.iter().nth_back(below(rng, 10))?;
-        Some(recent_change.at.max(self.history_start()?))
+        let history_start = self.history_start()?;
+        Some(recent_change.at.max(history_start))
     }
 
     /// Returns the index of the first transaction, with which the store's history begins.
@@ -234,6 +237,7 @@ impl KeyValueChecker {
             .iter()
             .filter(|change| change.at > after_index && self.model.covers(range, &change.key))
             .collect();
+        // `waits_for` returns a key prefix if the node should hold the watch back until such a key changes.
         if !expected_changes.is_empty() {
             assert!(state_machine.waits_for(&watch.encode()).is_none(), "{watch:?} waits despite a change");
         }

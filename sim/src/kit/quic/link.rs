@@ -24,7 +24,7 @@ use crate::kit::runtime::MICROSECOND;
 
 /// Length of the header that precedes each datagram in a packet on turmoil's network.
 ///
-/// It has two little-endian `u64`s: the send time in nanoseconds, and the delay in microseconds.
+/// It has two little-endian `u64`s: the send time in nanoseconds, and the delay in microseconds that is added to turmoil's latency.
 const HEADER_BYTES: usize = 16;
 const DATAGRAM_BYTES_MAX: usize = 65_535;
 const PACKET_BYTES_MAX: usize = HEADER_BYTES + DATAGRAM_BYTES_MAX;

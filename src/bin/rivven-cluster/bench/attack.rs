@@ -26,7 +26,7 @@ use crate::output::Failure;
 const ATTACKERS_PER_NODE: usize = 4;
 /// Minimum interval between two bursts of an attacker.
 const BURST_INTERVAL: Duration = Duration::from_millis(20);
-/// Number of datagrams per burst: 6,000 per second on all nodes together.
+/// Number of datagrams per burst, which makes 2,000 per second for each node.
 const DATAGRAMS_PER_BURST: usize = 10;
 /// Number of requests or streams per burst.
 const REQUESTS_PER_BURST: u64 = 100;

@@ -189,6 +189,7 @@ struct EntryJson {
 /// A change of a key.
 #[derive(Serialize)]
 pub struct ChangeJson {
+    /// Log index of the change.
     at: LogIndex,
     key: String,
     before: Option<EntryJson>,
@@ -200,6 +201,7 @@ pub struct ChangeJson {
 pub struct TransactionResult {
     /// Whether all conditions held.
     is_met: bool,
+    /// Log index of the transaction.
     at: LogIndex,
     outcomes: Vec<OperationResult>,
 }
@@ -209,6 +211,7 @@ pub struct TransactionResult {
 #[serde(rename_all = "snake_case")]
 enum OperationResult {
     Put {
+        /// The entry that was replaced.
         before: Option<EntryJson>,
     },
     Delete {

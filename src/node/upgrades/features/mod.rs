@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The cluster metadata contains the feature level. When a node registers, it reports the highest level that it
-//! supports ([`FEATURE_LEVEL`](crate::partition::metadata::FEATURE_LEVEL)). Nodes use a feature only after the cluster
+//! supports, which the field `features` of its record then holds. Nodes use a feature only after the cluster
 //! has reached its level, so no node receives a message that it cannot decode, whichever release the leader runs.
 //!
 //! The level can be raised only after every member has registered its support, and it is never lowered. A node halts
@@ -21,7 +21,7 @@
 //! client or an operator tries to raise the level:
 //!
 //! ```text
-//!  raise ─► leader: busy ─► registers itself ─► in the log ─► the others send theirs ─► in the log ─► raise again
+//!  raise ─► leader: busy ─► registers itself ─► in the log ─► the others register ─► in the log ─► raise again
 //! ```
 //!
 //! Nodes of an earlier release may not register. If a registration is still missing after two election timeouts, the
@@ -141,8 +141,10 @@ impl Registrations {
         if let Err(rejection) = try_to_raise_level(cx, LEASE_READS)
             && cx.now >= self.next_collection_at
         {
-            let leadership_duration =
-                cx.leadership_start.map_or(Duration::ZERO, |start| cx.now.saturating_since(start.at));
+            let leadership_duration = match cx.leadership_start {
+                Some(leadership_start) => cx.now.saturating_since(leadership_start.at),
+                None => Duration::ZERO,
+            };
             // Waiting for as long as this leadership has lasted doubles the interval each time.
             self.next_collection_at = cx.now + leadership_duration.max(retry_delay);
             self.collect_registrations(cx, rejection);
@@ -193,6 +195,7 @@ impl Part for Registrations {
     }
 
     fn handle_soft_state_change(&mut self, _: &mut Context, _: SoftState) {
+        // The role, the term or the leader has changed, which ends any collection.
         *self = Registrations::default();
     }
 
@@ -209,7 +212,6 @@ fn pending_initial_level(cx: &Context) -> Option<u16> {
     if !cx.is_leader() || !is_within_bootstrap_window(cx) {
         return None;
     }
-    // A record's `features` is the highest feature level that its node supports.
     let registered_levels = cx.metadata().nodes().map(|(_, record)| record.features);
     let common_level = registered_levels.fold(cx.supported_feature_level(), u16::min);
     (cx.metadata().feature_level() < common_level).then_some(common_level)
@@ -320,11 +322,12 @@ fn register_with_leader(cx: &mut Context) {
 
 fn own_registration(cx: &Context) -> Registration {
     let node = cx.config.id;
-    let current_epoch = cx.metadata().node(node).map(|record| record.epoch);
+    let expected_node_epoch = cx.metadata().node(node).map(|record| record.epoch);
+    let disk_token = cx.own_listing().token;
     Registration {
-        known: current_epoch,
+        known: expected_node_epoch,
         features: cx.supported_feature_level(),
-        ..Registration::new(node, cx.own_listing().token, cx.boot, cx.config.address.clone())
+        ..Registration::new(node, disk_token, cx.boot, cx.config.address.clone())
     }
 }
 

@@ -162,7 +162,8 @@ impl Producer {
     /// After [`ProduceFailure::Unknown`] or [`ProduceFailure::Ended`], the record may have been written. After any
     /// other error, it was not.
     pub async fn send(&self, record: Record) -> Result<Written, ProduceFailure> {
-        self.write(None, Content::Record(record)).await
+        let requested_partition = None;
+        self.write(requested_partition, Content::Record(record)).await
     }
 
     /// Writes a record to the partition with this number, regardless of its key.
@@ -194,16 +195,18 @@ impl Producer {
         content: Content,
     ) -> Result<Written, ProduceFailure> {
         let client = self.manager.client();
+        // A graceful shutdown of the client waits for this guard, which the queued record keeps.
         let _write_guard = client.begin_write().await.map_err(PartitionError::from)?;
         let (result_sender, mut result_receiver) = oneshot::channel();
         let deadline = Instant::now() + self.settings.timeout + self.settings.patience;
-        // The fast path takes no lock, but must not overtake a record that waits for the metadata.
+        // The fast path only tests the lock, because it must not overtake a record that waits for the metadata.
         let has_earlier_waiter = self.metadata_lock.try_read().is_err();
         let (partition, metadata_guard) = if !has_earlier_waiter
             && let Ok(partition) = self.select_partition(requested_partition, &content)
         {
             (partition, None)
         } else {
+            // Boxing the rare path keeps the future of each call small.
             let (partition, metadata_guard) =
                 Box::pin(self.select_partition_in_order(requested_partition, &content, deadline)).await?;
             (partition, Some(metadata_guard))
@@ -219,8 +222,10 @@ impl Producer {
         let writer_ended_failure = || {
             // Closing the client ends its writers. Any other end is unexpected.
             if !client.has_reached(Stage::Closed) {
-                ProduceFailure::Ended
-            } else if claim.try_take() {
+                return ProduceFailure::Ended;
+            }
+            let is_withdrawn = claim.try_take();
+            if is_withdrawn {
                 // The writer had not claimed the record, so it was not written.
                 PartitionError::from(ClientError::Closed).into()
             } else {

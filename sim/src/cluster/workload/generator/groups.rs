@@ -1,6 +1,7 @@
 //! Calls about consumer groups: reads any group, and joins, rewinds and deletes one of the generator's own.
 //!
-//! The closure of a [claim](Actor::claim) says whether a state of the model explains a result; `None` if it cannot tell.
+//! A result is [checked against the model](Actor::claim) of the key-value store. The *window* of a call, a [`When`], is the range
+//! of states that the call can have seen. A closure says whether one state explains the result, or `None` if it cannot tell.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use crate::cluster::workload::records::report_records;
 /// Name of the group that the generator changes. Its slash must be escaped in the keys.
 const GENERATOR_GROUP: &str = "spare/group";
 
+/// Makes one random call about a group.
 pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let manager = caller.manager().await?;
     let Caller { actor, client, .. } = &*caller;
@@ -97,9 +99,13 @@ async fn rewind(actor: &Actor, group: &GroupPositions) -> CallResult {
     let start = actor.pick([StartAt::Earliest, StartAt::Latest, StartAt::Offset(offset)])?;
     let position =
         actor.call_needing(group_needs(), GroupPositions::find(group, partition_number, start)).await.ok()?;
-    let is_offset_valid = if start == StartAt::Offset(offset) { position.offset() == offset } else { true };
+    let is_offset_valid = match start {
+        StartAt::Offset(requested_offset) => position.offset() == requested_offset,
+        StartAt::Earliest | StartAt::Latest => true,
+    };
     actor.require(position.partition().number == partition_number && is_offset_valid, (start, &position));
     if start == StartAt::Earliest {
+        // The position is the log start offset, so all earlier records have been deleted.
         let partition = position.partition();
         actor.report_response(ClientResponse::Trimmed { partition, start: position.offset() });
     }
@@ -121,6 +127,7 @@ async fn join_and_commit(actor: &Actor, manager: Arc<PartitionManager>) -> CallR
     };
     let mut member = if actor.one_in(3) {
         let mut options = GroupOptions::from(settings);
+        // A read fails if unread records have been deleted.
         options.stops_at_deletion = true;
         let request = GroupConsumer::join_with(manager, GENERATOR_GROUP, FIRST_TOPIC, options);
         actor.call_needing(group_needs(), request).await.ok()?
@@ -133,7 +140,8 @@ async fn join_and_commit(actor: &Actor, manager: Arc<PartitionManager>) -> CallR
         actor.random_millis(50, 1000),
         actor.call_needing(group_needs(), GroupConsumer::next(&mut member)),
     );
-    let Ok(Ok(batch)) = next_batch.await else { return None };
+    let Ok(batch_result) = next_batch.await else { return None };
+    let batch = batch_result.ok()?;
     let partition = batch.position.partition();
     report_records(actor, partition, &batch.records);
 
@@ -150,6 +158,7 @@ async fn join_and_commit(actor: &Actor, manager: Arc<PartitionManager>) -> CallR
     let lag_by_partition = member.lag();
     actor.require(lag_by_partition.keys().copied().all(has_gained), &lag_by_partition);
     if actor.one_in(2) {
+        // Marks the batch as processed.
         member.finish();
     }
     actor.call(member.commit()).await.ok()?;
@@ -157,12 +166,13 @@ async fn join_and_commit(actor: &Actor, manager: Arc<PartitionManager>) -> CallR
     actor.call(GroupConsumer::close(member)).await.ok()
 }
 
-/// Claims that the generator's group has this position in one of the states of `window`.
+/// Checks that the generator's group has this position in one of the states of `window`.
 #[track_caller]
 fn claim_stored(actor: &Actor, window: When, position: RecordPosition) {
     actor.claim(window, position, |position, state| {
         let positions = stored_positions(state, GENERATOR_GROUP)?;
-        let Some(Some(stored)) = positions.get(&position.partition().number) else { return Some(false) };
+        let stored = positions.get(&position.partition().number).and_then(Option::as_ref);
+        let Some(stored) = stored else { return Some(false) };
         Some(stored.partition() == position.partition() && stored.offset() == position.offset())
     });
 }

@@ -64,24 +64,25 @@ impl<A: Application> World<A> {
                 break;
             }
         }
-        // A fault that is still active after `faults_until` is a lasting one. No connection survives it.
-        let is_lasting_fault = self.now >= self.scenario.shape.faults_until * MILLISECOND;
+        // A fault that outlives the fault phase is a lasting one. No connection survives it.
+        let is_lasting_fault = self.has_fault_phase_ended();
         // A process that stays paused accepts no new connection.
         if path.to != CLIENT_HOST && self.stays_paused(path.to) {
             arrival_at = None;
         }
         let stall_duration = self.draw_stall_time(&message);
         match (message, arrival_at) {
-            // A reply on a stalled stream is lost.
-            (LinkMessage::Reply(attempt, _), Some(_)) if stall_duration > 0 => {
-                self.break_connection(attempt, stall_duration)
+            (LinkMessage::Request { attempt, request, .. }, Some(mut arrives_at)) => {
+                if let Some(stall_duration) = stall_duration {
+                    arrives_at += stall_duration;
+                }
+                self.queue.push(arrives_at, Event::Request { node: attempt.node, attempt, request });
             }
-            (LinkMessage::Request { attempt, request, .. }, Some(arrives_at)) => self
-                .queue
-                .push(arrives_at + stall_duration, Event::Request { node: attempt.node, attempt, request }),
-            (LinkMessage::Reply(attempt, reply), Some(arrives_at)) => {
-                self.queue.push(arrives_at, Event::ClientOutcome { attempt, outcome: Ok(reply) })
-            }
+            (LinkMessage::Reply(attempt, reply), Some(arrives_at)) => match stall_duration {
+                // A reply on a stalled stream is lost.
+                Some(stall_duration) => self.break_connection(attempt, stall_duration),
+                None => self.queue.push(arrives_at, Event::ClientOutcome { attempt, outcome: Ok(reply) }),
+            },
             // Without a connection, the client knows that its request was not sent.
             (LinkMessage::Request { attempt, connect_deadline, .. }, None)
                 if is_lasting_fault || !self.client_connections.contains(&(attempt.client, attempt.node)) =>
@@ -99,31 +100,35 @@ impl<A: Application> World<A> {
 
     /// Returns whether a process is paused by a lasting fault.
     pub(super) fn stays_paused(&mut self, node: u64) -> bool {
-        self.now >= self.scenario.shape.faults_until * MILLISECOND && self.host(node).is_paused
+        self.has_fault_phase_ended() && self.host(node).is_paused
     }
 
-    /// Draws the time for which the stream of a message stalls while other streams overtake it, or 0 if it does not stall.
+    fn has_fault_phase_ended(&self) -> bool {
+        self.now >= self.scenario.shape.faults_until * MILLISECOND
+    }
+
+    /// Draws the time for which the stream of a message stalls while other streams overtake it. `None` if it does not stall.
     ///
     /// Only the streams of commands and of requests to partitions stall. An *exchange* is a batch of such requests.
-    fn draw_stall_time(&mut self, message: &LinkMessage) -> u64 {
-        let attempt = match message {
-            LinkMessage::Request { attempt, request, .. }
-                if matches!(request, Request::Propose(_)) || request.is_of_records() =>
-            {
-                attempt
+    fn draw_stall_time(&mut self, message: &LinkMessage) -> Option<u64> {
+        let (attempt, can_stall) = match message {
+            LinkMessage::Request { attempt, request, .. } => {
+                let is_partition_request = request.is_of_records();
+                (attempt, matches!(request, Request::Propose(_)) || is_partition_request)
             }
-            LinkMessage::Reply(attempt, reply)
-                if matches!(reply, Reply::Done { .. }) || reply.exchanged().is_some() =>
-            {
-                attempt
+            LinkMessage::Reply(attempt, reply) => {
+                let is_exchange_reply = reply.exchanged().is_some();
+                (attempt, matches!(reply, Reply::Done { .. }) || is_exchange_reply)
             }
-            LinkMessage::Request { .. } | LinkMessage::Reply(..) | LinkMessage::BetweenNodes(..) => return 0,
+            LinkMessage::BetweenNodes(..) => return None,
         };
+        if !can_stall || self.has_fault_phase_ended() {
+            return None;
+        }
         let stream_key = client_stream_key(attempt.client);
-        let is_stalled = self.now < self.scenario.shape.faults_until * MILLISECOND
-            && !self.network_faults.active().is_empty()
+        let is_stalled = !self.network_faults.active().is_empty()
             && self.choices.stream(Draw::Stall, stream_key).chance(1, STALL_ONE_IN);
-        if is_stalled { self.random_delay(stream_key, STALL_MILLIS) } else { 0 }
+        if is_stalled { Some(self.random_delay(stream_key, STALL_MILLIS)) } else { None }
     }
 
     /// Lets a client learn after some time that the connection of its request is lost.
@@ -165,12 +170,16 @@ impl<A: Application> World<A> {
             .record_request(request_id, &request, |partition| self.checkers.leader_epoch(node_id, partition));
         // The node attributes a request to the last sender that was announced to it, or else to the bare role of the
         // caller.
-        let is_sender_announced = process.announced_sender.unwrap_or_else(|| role.into()) == attempt.sender;
-        if !is_sender_announced {
+        let assumed_sender = match process.announced_sender {
+            Some(announced_sender) => announced_sender,
+            None => role.into(),
+        };
+        let must_announce_sender = assumed_sender != attempt.sender;
+        if must_announce_sender {
             process.announced_sender = Some(attempt.sender);
         }
         self.client_connections.insert((attempt.client, node));
-        // An export is a step of a backup, for which a targeted fault may be waiting.
+        // An export is a step of a backup, for which a targeted fault may be waiting. That fault may drop the reply.
         let may_trigger_fault = !self.armed_faults.is_empty() && request.is_export();
         let peer_host = None;
         let is_reply_lost =
@@ -185,7 +194,7 @@ impl<A: Application> World<A> {
         self.trace.draw(|timeline| {
             timeline.expect_client_request(attempt.timeline_lane(), node, attempt.timeline_id())
         });
-        if !is_sender_announced {
+        if must_announce_sender {
             self.deliver(node, Input::sender(attempt.sender));
         }
         self.deliver(node, Input::Request { id: request_id, from: role, request });
