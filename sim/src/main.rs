@@ -117,7 +117,7 @@ fn run(command: Command) -> Result<Status, String> {
         Command::Shrink(arguments) => cli::shrink::run(&arguments),
         Command::Inevitable(arguments) => cli::inevitable::run(&arguments),
         Command::Merge(arguments) => cli::merge::run(&arguments),
-        Command::Component(world) | Command::TopLevelComponent(world) => cli::worlds::run(world),
+        Command::Component(component) | Command::TopLevelComponent(component) => cli::worlds::run(component),
         Command::Dev(subcommand) | Command::TopLevelDev(subcommand) => match subcommand {
             DevCommand::Hunt(arguments) => cli::hunt::run(&arguments),
             DevCommand::Mutants(arguments) => cli::mutants::run(&arguments),

@@ -185,11 +185,11 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     /// Passes `first` and the inputs queued after it to the node, up to [`INPUTS_PER_DRAIN`] in all.
     fn handle_inbound_batch(&mut self, first: Inbound) -> Result<(), DriverError> {
         // Peers get at most half of a batch, so that they cannot starve callers.
-        let mut peer_input_budget = self.transport_inputs.len().min(INPUTS_PER_DRAIN / 2);
+        let mut transport_input_budget = self.transport_inputs.len().min(INPUTS_PER_DRAIN / 2);
         self.handle_inbound(first)?;
         for _ in 1..INPUTS_PER_DRAIN {
-            let queued = if peer_input_budget > 0 {
-                peer_input_budget -= 1;
+            let queued = if transport_input_budget > 0 {
+                transport_input_budget -= 1;
                 self.transport_inputs.try_recv().or_else(|_| self.inbox.try_recv())
             } else {
                 self.inbox.try_recv()
@@ -319,12 +319,12 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
 
 /// Waits for a message in either queue. Returns `None` when the inbox is closed.
 async fn next_inbound(
-    inputs: &mut mpsc::Receiver<Inbound>,
+    transport_inputs: &mut mpsc::Receiver<Inbound>,
     inbox: &mut mpsc::Receiver<Inbound>,
 ) -> Option<Inbound> {
     tokio::select! {
         biased;
-        Some(input) = inputs.recv() => Some(input),
+        Some(input) = transport_inputs.recv() => Some(input),
         inbound = inbox.recv() => inbound,
     }
 }

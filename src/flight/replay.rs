@@ -57,8 +57,8 @@ impl fmt::Display for Difference {
 
 impl<S: StateMachine> Player<S> {
     /// Creates a player for a node that has no pending output.
-    pub(super) fn new(node: Node<S>, key: Option<Key>) -> Player<S> {
-        Player { node, is_draining: false, digester: Digester::new(key) }
+    pub(super) fn new(node: Node<S>, hash_key: Option<Key>) -> Player<S> {
+        Player { node, is_draining: false, digester: Digester::new(hash_key) }
     }
 
     /// Returns the node in its current state.
@@ -146,11 +146,11 @@ pub(super) struct Digester {
 }
 
 impl Digester {
-    /// Creates a digester. With a `key`, payloads are expected unchanged; without one, they are expected to be hashed
+    /// Creates a digester. With a `hash_key`, payloads are expected unchanged; without one, they are expected to be hashed
     /// already.
-    pub(super) fn new(key: Option<Key>) -> Digester {
-        let reply_redactor = match key {
-            Some(key) => DigestRedactor::Hashed(key),
+    pub(super) fn new(hash_key: Option<Key>) -> Digester {
+        let reply_redactor = match hash_key {
+            Some(hash_key) => DigestRedactor::Hashed(hash_key),
             None => DigestRedactor::AlreadyHashed,
         };
         Digester {

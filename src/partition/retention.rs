@@ -138,28 +138,34 @@ struct Chunk {
 
 impl Chunks {
     /// Appends a batch of `batch_bytes` bytes that was written at `timestamp`.
-    pub fn push(&mut self, first: Offset, end: Offset, batch_bytes: u32, timestamp: WallSeconds) {
+    pub fn push(
+        &mut self,
+        first_offset: Offset,
+        end_offset: Offset,
+        batch_bytes: u32,
+        timestamp: WallSeconds,
+    ) {
         let written_at = timestamp;
-        self.add(first, end, batch_bytes, timestamp, written_at);
+        self.add(first_offset, end_offset, batch_bytes, timestamp, written_at);
     }
 
     /// Appends an uncommitted batch of `batch_bytes` bytes. Its age is unknown, regardless of `timestamp`.
     pub(crate) fn push_uncommitted(
         &mut self,
-        first: Offset,
-        end: Offset,
+        first_offset: Offset,
+        end_offset: Offset,
         batch_bytes: u32,
         timestamp: WallSeconds,
     ) {
         let written_at = WallSeconds::UNKNOWN;
-        self.add(first, end, batch_bytes, timestamp, written_at);
+        self.add(first_offset, end_offset, batch_bytes, timestamp, written_at);
     }
 
     /// Appends a batch with `timestamp` in its header. Its age counts from `written_at`, which may be unknown.
     fn add(
         &mut self,
-        first: Offset,
-        end: Offset,
+        first_offset: Offset,
+        end_offset: Offset,
         batch_bytes: u32,
         timestamp: WallSeconds,
         written_at: WallSeconds,
@@ -167,8 +173,8 @@ impl Chunks {
         let contradicted_by = self.lowest_contradiction(timestamp);
         let bytes = u64::from(batch_bytes);
         let new_chunk = Chunk {
-            first,
-            end,
+            first: first_offset,
+            end: end_offset,
             bytes,
             first_timestamp: timestamp,
             last_written_at: written_at,
@@ -191,7 +197,7 @@ impl Chunks {
         };
         match self.chunks.back_mut() {
             Some(last_chunk) if can_merge(last_chunk) => {
-                last_chunk.end = end;
+                last_chunk.end = end_offset;
                 last_chunk.bytes += bytes;
                 last_chunk.received_at = None;
                 // `UNKNOWN` is the highest value, so a batch of unknown age makes the age of the whole chunk unknown.
@@ -217,13 +223,13 @@ impl Chunks {
         }
         let earlier_timestamps =
             self.chunks.iter().map(|chunk| chunk.first_timestamp).chain(self.oldest_timestamp);
-        let mut lowest = self.newest_timestamp;
+        let mut lowest_timestamp = self.newest_timestamp;
         for earlier_timestamp in earlier_timestamps {
             if is_far_ahead(earlier_timestamp, timestamp) {
-                lowest = lowest.min(earlier_timestamp);
+                lowest_timestamp = lowest_timestamp.min(earlier_timestamp);
             }
         }
-        lowest
+        lowest_timestamp
     }
 
     /// Updates the timestamps of the index for `new_chunk`, which is about to be appended.
@@ -359,24 +365,24 @@ impl Chunks {
         self.newest_timestamp
     }
 
-    /// Removes everything from `end` on.
-    pub fn truncate(&mut self, end: Offset) {
-        while let Some(last_chunk) = self.chunks.pop_back_if(|chunk| chunk.first >= end) {
+    /// Removes everything from `end_offset` on.
+    pub fn truncate(&mut self, end_offset: Offset) {
+        while let Some(last_chunk) = self.chunks.pop_back_if(|chunk| chunk.first >= end_offset) {
             self.bytes -= last_chunk.bytes;
         }
         if let Some(last_chunk) = self.chunks.back_mut()
-            && last_chunk.end > end
+            && last_chunk.end > end_offset
         {
             // The size of the remaining part is unknown. Counting it as zero makes retention keep more records, never fewer.
             self.bytes -= last_chunk.bytes;
             last_chunk.bytes = 0;
-            last_chunk.end = end;
+            last_chunk.end = end_offset;
         }
     }
 
-    /// Removes the chunks that end at or before `start`.
-    pub fn trim(&mut self, start: Offset) {
-        while let Some(first_chunk) = self.chunks.pop_front_if(|chunk| chunk.end <= start) {
+    /// Removes the chunks that end at or before `start_offset`.
+    pub fn trim(&mut self, start_offset: Offset) {
+        while let Some(first_chunk) = self.chunks.pop_front_if(|chunk| chunk.end <= start_offset) {
             self.bytes -= first_chunk.bytes;
             if first_chunk.first_timestamp != WallSeconds::UNKNOWN {
                 self.oldest_timestamp = Some(first_chunk.first_timestamp);

@@ -426,16 +426,16 @@ impl Swim {
         }
     }
 
-    /// Discards or extends everything that waited for an answer while this process was paused for `stall`.
-    fn recover_from_stall(&mut self, stall: Duration) {
+    /// Discards or extends everything that waited for an answer while this process was paused for `stall_duration`.
+    fn recover_from_stall(&mut self, stall_duration: Duration) {
         let is_recovery_enabled = self.config.caution.stall;
         if !is_recovery_enabled {
             return;
         }
         self.discard_probe();
-        self.suspicions.postpone_deadlines(stall);
-        self.mass_suspicion.postpone_deadline(stall);
-        self.syncing.postpone_deadlines(stall);
+        self.suspicions.postpone_deadlines(stall_duration);
+        self.mass_suspicion.postpone_deadline(stall_duration);
+        self.syncing.postpone_deadlines(stall_duration);
         self.relays.clear();
         self.roll_call.postpone(self.now + self.period());
         self.raise_awareness(STALL_PENALTY);

@@ -184,7 +184,7 @@ struct HostResolver(Arc<Context>);
 
 impl Resolver for HostResolver {
     fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
-        let address = self.0.resolve(name.host()).map(|ip| vec![SocketAddr::new(ip, name.port())]);
-        Box::pin(core::future::ready(address))
+        let lookup_result = self.0.resolve(name.host()).map(|ip| vec![SocketAddr::new(ip, name.port())]);
+        Box::pin(core::future::ready(lookup_result))
     }
 }

@@ -193,10 +193,10 @@ impl Plan {
         let mut legend = String::new();
         for host in fault.nodes() {
             let Some(name) = self.added_host_name(host) else { continue };
-            let numbered = |delimiter: char| format!("node {host}{delimiter}");
-            match [' ', ','].into_iter().find(|delimiter| text.contains(&numbered(*delimiter))) {
+            let node_reference = |delimiter: char| format!("node {host}{delimiter}");
+            match [' ', ','].into_iter().find(|delimiter| text.contains(&node_reference(*delimiter))) {
                 Some(delimiter) => {
-                    text = text.replacen(&numbered(delimiter), &format!("{name}{delimiter}"), 1)
+                    text = text.replacen(&node_reference(delimiter), &format!("{name}{delimiter}"), 1)
                 }
                 // The number occurs only in a list of nodes, so it is explained at the end.
                 None => legend += &format!("; {host} is {name}"),

@@ -160,8 +160,9 @@ fn check_certificate(node_file: &NodeFile, credentials: &Credentials) -> Result<
 /// Checks that the node would trust a certificate that the CA in this directory signs.
 fn check_authority(directory: &Path, node_credentials: &Credentials) -> Result<(), String> {
     let authority = Authority::read(directory).map_err(|error| error.to_string())?;
-    let issued = authority.issue(node_credentials.identity().clone()).map_err(|error| error.to_string())?;
-    issued.trusted_by(node_credentials).map_err(|error| error.to_string())?;
+    let test_credentials =
+        authority.issue(node_credentials.identity().clone()).map_err(|error| error.to_string())?;
+    test_credentials.trusted_by(node_credentials).map_err(|error| error.to_string())?;
     Ok(())
 }
 

@@ -105,14 +105,14 @@ impl Diagnosis {
 
     /// Returns the duration of the last write, or of the one in progress if that has taken longer.
     pub(in crate::node) fn last_write_time(&self, cx: &Context) -> Duration {
-        let [latest_time, ..] = self.write_durations;
-        latest_time.max(cx.in_flight_write_time().unwrap_or_default())
+        let [latest_duration, ..] = self.write_durations;
+        latest_duration.max(cx.in_flight_write_time().unwrap_or_default())
     }
 
     /// Returns the duration of the fastest recent write, or of the one in progress if that has taken longer.
     pub(in crate::node) fn fastest_write_time(&self, cx: &Context) -> Duration {
-        let fastest_time = self.write_durations.into_iter().min().unwrap_or_default();
-        fastest_time.max(cx.in_flight_write_time().unwrap_or_default())
+        let fastest_duration = self.write_durations.into_iter().min().unwrap_or_default();
+        fastest_duration.max(cx.in_flight_write_time().unwrap_or_default())
     }
 
     /// Records that the write in flight has completed.
@@ -209,8 +209,8 @@ impl Diagnosis {
         if cx.is_disk_stalled() {
             return cx.in_flight_write_time().map(Problem::DiskHung);
         }
-        let fastest_write_time = self.write_durations.into_iter().min()?;
-        is_disk_slow(fastest_write_time, &cx.config.timing).then_some(Problem::DiskSlow(fastest_write_time))
+        let fastest_duration = self.write_durations.into_iter().min()?;
+        is_disk_slow(fastest_duration, &cx.config.timing).then_some(Problem::DiskSlow(fastest_duration))
     }
 
     fn observe_peers(&mut self, cx: &mut Context) {

@@ -343,24 +343,24 @@ impl HashRing {
         let mut moved_ranges: Vec<Moved> = Vec::new();
         // The first range wraps around: it begins after the last point.
         let mut previous_end = *last_end;
-        for end in &range_ends {
-            let old_owner = old.owner_at(*end);
-            let new_owner = self.owner_at(*end);
-            let first = previous_end.wrapping_add(1);
-            previous_end = *end;
+        for range_end in &range_ends {
+            let old_owner = old.owner_at(*range_end);
+            let new_owner = self.owner_at(*range_end);
+            let range_start = previous_end.wrapping_add(1);
+            previous_end = *range_end;
             if old_owner == new_owner {
                 continue;
             }
-            if let Some(previous) = moved_ranges.last_mut()
-                && previous.last.wrapping_add(1) == first
-                && previous.from.as_deref() == old_owner
-                && previous.to.as_deref() == new_owner
+            if let Some(last_moved) = moved_ranges.last_mut()
+                && last_moved.last.wrapping_add(1) == range_start
+                && last_moved.from.as_deref() == old_owner
+                && last_moved.to.as_deref() == new_owner
             {
-                previous.last = *end;
+                last_moved.last = *range_end;
             } else {
                 moved_ranges.push(Moved {
-                    first,
-                    last: *end,
+                    first: range_start,
+                    last: *range_end,
                     from: old_owner.map(str::to_owned),
                     to: new_owner.map(str::to_owned),
                 });
@@ -454,11 +454,11 @@ impl HashRing {
 
     /// Returns the number of points of a node, or an error if it would have none or too many.
     fn point_count_of(&self, node: &RingNode) -> Result<u64, RingError> {
-        let points = u64::from(self.points_per_weight) * u64::from(node.weight);
-        match points {
+        let point_count = u64::from(self.points_per_weight) * u64::from(node.weight);
+        match point_count {
             0 => Err(RingError::Weightless(node.id.clone())),
-            1..=POINTS_MAX => Ok(points),
-            _ => Err(RingError::TooManyPoints { id: node.id.clone(), points }),
+            1..=POINTS_MAX => Ok(point_count),
+            _ => Err(RingError::TooManyPoints { id: node.id.clone(), points: point_count }),
         }
     }
 

@@ -86,7 +86,7 @@ impl SegmentLog {
 
     /// Saves a gap for one of the full segments, and marks that segment as replaced.
     fn write_gap(&mut self, segment_number: u64) -> io::Result<()> {
-        let position = self.full_segments.partition_point(|segment| segment.number < segment_number);
+        let list_position = self.full_segments.partition_point(|segment| segment.number < segment_number);
         let mut live_ends = SortedMap::new();
         for (partition, extent) in self.index.all_extents() {
             // The extents of a partition are in the order of their offsets, so its highest end is inserted last.
@@ -97,11 +97,11 @@ impl SegmentLog {
         let gap = Gap {
             // If the previous segment was released, a replay has no end to compare with this one.
             previous_end: self.segment_info(segment_number - 1).map_or(0, |previous| previous.end),
-            highest_index: self.full_segments[position].highest_index,
+            highest_index: self.full_segments[list_position].highest_index,
             live_ends,
         };
         gap.save(&*self.folder, segment_number, self.owner_hash)?;
-        self.full_segments[position] = SegmentInfo::gap(segment_number, gap.highest_index);
+        self.full_segments[list_position] = SegmentInfo::gap(segment_number, gap.highest_index);
         Ok(())
     }
 

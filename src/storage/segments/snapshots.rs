@@ -55,14 +55,14 @@ impl SnapshotFiles {
         SnapshotFiles { folder, snapshot_status, spares }
     }
 
-    /// Reads the snapshot at `position`. `prefix` is empty, or the `damaged.<n>.` before the names of a quarantined store.
+    /// Reads the snapshot at `position`. `quarantine_prefix` is empty, or the `damaged.<n>.` before the names of a quarantined store.
     pub(super) fn load(
         &self,
-        prefix: &str,
+        quarantine_prefix: &str,
         position: Position,
         membership: &Membership,
     ) -> Result<Snapshot, StorageError> {
-        let name = format!("{prefix}{}", snapshot_name(position));
+        let name = format!("{quarantine_prefix}{}", snapshot_name(position));
         let damaged_error = |reason: &str| StorageError::Damaged {
             place: self.folder.place(),
             record: name.clone(),

@@ -26,39 +26,39 @@ const SERIAL_NUMBER: Range<usize> = 8..16;
 const PREVIOUS_CHECKSUM: Range<usize> = 16..20;
 const HEADER_CHECKSUM: Range<usize> = 20..RECORD_HEADER_BYTES;
 
-pub(super) fn file_names(disk: &SimFolder) -> Vec<String> {
-    disk.attach().list().expect("the directory is readable")
+pub(super) fn file_names(folder: &SimFolder) -> Vec<String> {
+    folder.attach().list().expect("the directory is readable")
 }
 
 /// Returns the names of the segments and gap files, oldest first.
-pub(super) fn segment_names(disk: &SimFolder) -> Vec<String> {
-    names_with_prefix(disk, SEGMENT_PREFIX)
+pub(super) fn segment_names(folder: &SimFolder) -> Vec<String> {
+    names_with_prefix(folder, SEGMENT_PREFIX)
 }
 
-pub(super) fn names_with_prefix(disk: &SimFolder, prefix: &str) -> Vec<String> {
-    let mut names = file_names(disk);
+pub(super) fn names_with_prefix(folder: &SimFolder, prefix: &str) -> Vec<String> {
+    let mut names = file_names(folder);
     names.retain(|name| name.starts_with(prefix));
     names
 }
 
 /// Durably overwrites a part of a file, so that no crash undoes it.
-pub(super) fn overwrite(disk: &SimFolder, name: &str, offset: usize, bytes: &[u8]) {
-    let mut file = disk.attach().open(name).expect("the file exists");
+pub(super) fn overwrite(folder: &SimFolder, name: &str, offset: usize, bytes: &[u8]) {
+    let mut file = folder.attach().open(name).expect("the file exists");
     // The limit on free space does not apply to damage, even if that fills a hole in the file.
-    let result = disk.without_space_limit(|| file.write(to_u64(offset), bytes));
+    let result = folder.without_space_limit(|| file.write(to_u64(offset), bytes));
     result.and_then(|()| file.sync()).expect("the disk is sound");
-    disk.settle();
+    folder.settle();
 }
 
 /// Durably deletes a file.
-pub(super) fn remove(disk: &SimFolder, name: &str) {
-    disk.attach().remove(name).and_then(|()| disk.attach().sync()).expect("the directory is writable");
-    disk.settle();
+pub(super) fn remove(folder: &SimFolder, name: &str) {
+    folder.attach().remove(name).and_then(|()| folder.attach().sync()).expect("the directory is writable");
+    folder.settle();
 }
 
 /// Returns the byte ranges of the records of a segment, up to the first invalid header.
 pub(super) fn record_ranges(segment: &[u8]) -> Vec<Range<usize>> {
-    let mut records = Vec::new();
+    let mut ranges = Vec::new();
     let mut offset = FIRST_RECORD_OFFSET;
     let mut previous_checksum = None;
     while let Some(header) = segment.get(offset..offset + RECORD_HEADER_BYTES) {
@@ -69,24 +69,24 @@ pub(super) fn record_ranges(segment: &[u8]) -> Vec<Range<usize>> {
             break;
         }
         previous_checksum = Some(&header[RECORD_CHECKSUM]);
-        records.push(offset..end);
+        ranges.push(offset..end);
         offset = end.next_multiple_of(RECORD_ALIGNMENT);
     }
-    records
+    ranges
 }
 
 /// Rewrites an intact log as a release without seals would have written it.
 ///
 /// A *seal* is a second checksum in a record, which covers everything but the payloads.
-pub(super) fn remove_seals(disk: &SimFolder) {
+pub(super) fn remove_seals(folder: &SimFolder) {
     let seal_prefix = seal_prefix();
     let mut previous_checksum = [0; 4];
-    for name in segment_names(disk) {
-        let mut bytes = disk.content(&name).expect("the file is listed").to_vec();
+    for name in segment_names(folder) {
+        let mut bytes = folder.content(&name).expect("the file is listed").to_vec();
         let number_and_salt = bytes[NUMBER_AND_SALT].to_vec();
-        for record in record_ranges(&bytes) {
-            let record_offset = to_u64(record.start).to_le_bytes();
-            let (header, body) = bytes[record].split_at_mut(RECORD_HEADER_BYTES);
+        for record_range in record_ranges(&bytes) {
+            let record_offset = to_u64(record_range.start).to_le_bytes();
+            let (header, body) = bytes[record_range].split_at_mut(RECORD_HEADER_BYTES);
             if let Some(seal_offset) =
                 body.windows(seal_prefix.len()).position(|window| window == seal_prefix)
             {
@@ -106,10 +106,10 @@ pub(super) fn remove_seals(disk: &SimFolder) {
             header[HEADER_CHECKSUM].copy_from_slice(&header_checksum);
             previous_checksum = record_checksum;
         }
-        overwrite(disk, &name, 0, &bytes);
+        overwrite(folder, &name, 0, &bytes);
     }
     // The checkpoint describes the log as it was before the rewrite.
-    remove(disk, "checkpoint");
+    remove(folder, "checkpoint");
 }
 
 /// Returns the first bytes of each seal, which is encoded as the high watermark of a partition that cannot exist.

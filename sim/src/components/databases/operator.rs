@@ -148,30 +148,30 @@ fn restore(host: &mut Host, backup: &[u8], rng: &mut Stream) {
         host.disk = Disk::default();
     }
     // The clone shares the disk of `host`, but has its own settings.
-    let mut first_attempt = host.clone();
+    let mut faulty_host = host.clone();
     match rng.below(7) {
         // The process crashes.
-        0 => first_attempt.disk.state().changes_until_crash = Some(rng.below(10)),
+        0 => faulty_host.disk.state().changes_until_crash = Some(rng.below(10)),
         // The disk may be too small.
-        1 => first_attempt.disk.state().capacity_bytes = Some(below(rng, 3 * backup.len())),
-        2 => first_attempt.disk.state().corrupts_next_write = true,
+        1 => faulty_host.disk.state().capacity_bytes = Some(below(rng, 3 * backup.len())),
+        2 => faulty_host.disk.state().corrupts_next_write = true,
         // The database is empty, and ignores the file that it should install.
         3 => {
-            first_attempt.disk.state().replace_tables(Tables::default());
-            first_attempt.disk.state().ignores_installs = true;
+            faulty_host.disk.state().replace_tables(Tables::default());
+            faulty_host.disk.state().ignores_installs = true;
         }
         // There is no directory in which to spool the copy.
         4 => {
-            first_attempt.has_directory = false;
-            first_attempt.copy_method = *pick(rng, &[CopyMethod::Rows, CopyMethod::File]);
+            faulty_host.has_directory = false;
+            faulty_host.copy_method = *pick(rng, &[CopyMethod::Rows, CopyMethod::File]);
         }
         // There is no fault.
         _ => {}
     }
     let first_result = if restores_during_query {
-        restore_during_query(&first_attempt, backup)
+        restore_during_query(&faulty_host, backup)
     } else {
-        try_restore(&first_attempt, backup)
+        try_restore(&faulty_host, backup)
     };
     host.disk = host.disk.after_power_loss();
     host.disk.state().capacity_bytes = None;

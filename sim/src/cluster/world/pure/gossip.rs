@@ -84,8 +84,8 @@ impl<A: Application> World<A> {
         }
         let Some(to) = host_at(target.address) else { return };
         for delay_micros in self.gossip_delays(from, to, bytes.len()) {
-            let at = self.now + delay_micros * MICROSECOND;
-            self.queue.push(at, Event::Datagram { from, to, bytes: bytes.clone() });
+            let arrives_at = self.now + delay_micros * MICROSECOND;
+            self.queue.push(arrives_at, Event::Datagram { from, to, bytes: bytes.clone() });
         }
     }
 
@@ -100,9 +100,9 @@ impl<A: Application> World<A> {
         );
         let Some(to) = host_at(target.address) else { return };
         let Some(delay_micros) = self.gossip_stream_delay(node, to) else { return };
-        let at = self.now + delay_micros * MICROSECOND;
+        let arrives_at = self.now + delay_micros * MICROSECOND;
         self.queue.push(
-            at,
+            arrives_at,
             Event::GossipRequest { node: to, requester: Requester { node, process_number, call }, question },
         );
     }
@@ -148,8 +148,9 @@ impl<A: Application> World<A> {
         process_number: u64,
         input: swim::Input,
     ) {
-        let at = self.now + delay_micros * MICROSECOND;
-        self.queue.push(at, Event::Input { node, process_number, input: Input::Gossip(input).into() });
+        let arrives_at = self.now + delay_micros * MICROSECOND;
+        self.queue
+            .push(arrives_at, Event::Input { node, process_number, input: Input::Gossip(input).into() });
     }
 
     /// Returns the delay of a message on a stream in microseconds, unless it is lost.
@@ -160,13 +161,13 @@ impl<A: Application> World<A> {
     }
 
     /// Returns the delay of each copy that arrives, in microseconds. It is empty if the message is lost.
-    fn gossip_delays(&mut self, from: u64, to: u64, length: usize) -> Vec<u64> {
+    fn gossip_delays(&mut self, from: u64, to: u64, length_bytes: usize) -> Vec<u64> {
         if self.blocks_gossip(from, to) {
             return Vec::new();
         }
         let from = Host(from);
         let to = Host(to);
-        let outcome = self.gossip_faults.decide_outcome(from, to, length, self.now, &mut self.effects);
+        let outcome = self.gossip_faults.decide_outcome(from, to, length_bytes, self.now, &mut self.effects);
         self.trace.record(self.now, &Record::Message { from, to, fate: outcome });
         match outcome {
             // QUIC drops damaged packets.
