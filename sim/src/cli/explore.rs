@@ -74,8 +74,8 @@ fn explore_budgets<B: Copy + core::fmt::Debug, W: SmallWorld>(
         // A hunt treats the numbers of the budgets, from 1 on, as its seeds.
         let budget_count = to_u64(budgets.len());
         let requested_count = arguments.seeds.unwrap_or(budget_count);
-        let end = arguments.from.saturating_add(requested_count).min(budget_count + 1);
-        let result = hunt_sequentially(arguments.from..end, |budget_number| {
+        let end_number = arguments.from.saturating_add(requested_count).min(budget_count + 1);
+        let result = hunt_sequentially(arguments.from..end_number, |budget_number| {
             let budget = budgets[to_usize(budget_number - 1)];
             explore(&new_world(budget), states_max).violation.map(|(_events, message)| message)
         });
@@ -117,10 +117,10 @@ fn select_budgets<B: Clone + Default>(
         return Ok(built_in_budgets.to_vec());
     }
     let mut budget = B::default();
-    for text in allow_flags {
+    for flag in allow_flags {
         let invalid =
-            || format!("invalid --allow {text}: expected WHAT=COUNT with a count up to 255; see --help");
-        let (name, count) = text.split_once('=').ok_or_else(invalid)?;
+            || format!("invalid --allow {flag}: expected WHAT=COUNT with a count up to 255; see --help");
+        let (name, count) = flag.split_once('=').ok_or_else(invalid)?;
         let limit = limit_mut(&mut budget, name).ok_or_else(invalid)?;
         *limit = count.parse().map_err(|_| invalid())?;
     }

@@ -227,7 +227,7 @@ pub trait StateMachine {
     /// No key that the query [waits for](StateMachine::waits_for) has changed up to the index `seen`, so the result
     /// does not depend on older history. The default calls [`query`](StateMachine::query).
     #[must_use]
-    fn query_again(&self, query: &[u8], _seen: LogIndex) -> Bytes {
+    fn query_again(&self, query: &[u8], _unchanged_up_to: LogIndex) -> Bytes {
         self.query(query)
     }
 
@@ -253,7 +253,7 @@ pub trait StateMachine {
     #[must_use]
     fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
         match context.seen {
-            Some(seen) => self.query_again(query, seen),
+            Some(unchanged_up_to) => self.query_again(query, unchanged_up_to),
             None => self.query(query),
         }
     }

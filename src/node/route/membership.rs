@@ -118,37 +118,37 @@ impl Core<'_> {
         log_state: Life,
         answered_challenge: Option<CallId>,
     ) {
-        let Core { cx, state, .. } = self;
+        let Core { cx, state: parts, .. } = self;
         if handle_announcement(cx, from, &listing) == AnnouncementOutcome::Handled {
             return;
         }
         let disk_token = listing.token;
-        if let Err(refusal) = state.other_clusters.check_not_joining_other_cluster(cx, from, disk_token) {
+        if let Err(refusal) = parts.other_clusters.check_not_joining_other_cluster(cx, from, disk_token) {
             return cx.send_notice(from, disk_token, Notice::Refused(refusal));
         }
         let compatibility = if cx.is_member(from) {
             Compatibility::Compatible
         } else {
-            state.binary_versions.check_joiner_binary(cx, from)
+            parts.binary_versions.check_joiner_binary(cx, from)
         };
-        match next_join_step(cx, &state.member_tracker, from, &listing, log_state, compatibility) {
+        match next_join_step(cx, &parts.member_tracker, from, &listing, log_state, compatibility) {
             JoinStep::Nothing => {}
             JoinStep::Refuse(refusal) => return cx.send_notice(from, disk_token, Notice::Refused(refusal)),
             JoinStep::AppendListing(listing) => append_listing_if_changed(cx, from, listing),
             // The leader suspends a damaged member only after a challenge has proved that the announcement is not a delayed duplicate.
-            JoinStep::Suspend if state.join.has_answered_challenge(from, answered_challenge) => {
+            JoinStep::Suspend if parts.join.has_answered_challenge(from, answered_challenge) => {
                 suspend(cx, from, listing.address)
             }
-            JoinStep::Suspend => return state.join.send_challenge(cx, from, disk_token),
+            JoinStep::Suspend => return parts.join.send_challenge(cx, from, disk_token),
             // The change has no request ID, because no caller waits for its result.
             JoinStep::AddLearner(change) => cx.handle_raft(raft::Input::Change { id: None, change }),
             JoinStep::SendSnapshot => {
-                let is_sending = state.transfers.try_send_first_snapshot(cx, from);
+                let is_sending = parts.transfers.try_send_first_snapshot(cx, from);
                 if !is_sending {
                     self.force_snapshot();
                 }
             }
-            JoinStep::HandOver => state.member_tracker.hand_over_or_step_down(cx),
+            JoinStep::HandOver => parts.member_tracker.hand_over_or_step_down(cx),
         }
         // A node whose disk was damaged again must not begin with a snapshot that was sent to its previous disk.
         let is_disk_listed = self.cx.listing_of(from).is_some_and(|listing| listing.token == disk_token);

@@ -534,7 +534,11 @@ fn display_or_none<T: core::fmt::Display>(value: &Option<T>) -> String {
     }
 }
 
-/// Returns what to change when the minimum ISR size is invalid for the replication factor `replicas`.
-fn min_in_sync_advice(replicas: &u16) -> String {
-    if *replicas == 0 { "use 1 or more replicas".to_owned() } else { format!("use 1 to {replicas}") }
+/// Returns what to change when the minimum ISR size is invalid for the replication factor `replication_factor`.
+fn min_in_sync_advice(replication_factor: &u16) -> String {
+    if *replication_factor == 0 {
+        "use 1 or more replicas".to_owned()
+    } else {
+        format!("use 1 to {replication_factor}")
+    }
 }

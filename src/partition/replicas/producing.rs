@@ -157,11 +157,11 @@ impl Replicas {
         let Some(expected_epoch) = expected_epoch else { return Ok(()) };
         // The handler of the request reports an unknown partition.
         let Some(replica) = self.replica(partition_id) else { return Ok(()) };
-        let current = replica.view().partition.leader_epoch;
-        match expected_epoch.cmp(&current) {
-            Ordering::Less => Err(PartitionRequestError::EpochFenced { current }),
+        let current_epoch = replica.view().partition.leader_epoch;
+        match expected_epoch.cmp(&current_epoch) {
+            Ordering::Less => Err(PartitionRequestError::EpochFenced { current: current_epoch }),
             Ordering::Equal => Ok(()),
-            Ordering::Greater => Err(PartitionRequestError::EpochUnknown { current }),
+            Ordering::Greater => Err(PartitionRequestError::EpochUnknown { current: current_epoch }),
         }
     }
 
@@ -234,8 +234,8 @@ impl Replicas {
     }
 
     /// Checks that a producer's records can be accepted.
-    fn validate_produce(&self, request: &Produce) -> Result<(), PartitionRequestError> {
-        let batch_bytes = request.records.len();
+    fn validate_produce(&self, produce: &Produce) -> Result<(), PartitionRequestError> {
+        let batch_bytes = produce.records.len();
         let batch_bytes_max = self.settings.batch_bytes_max;
         if batch_bytes > batch_bytes_max {
             return Err(PartitionRequestError::TooLarge {
@@ -243,15 +243,15 @@ impl Replicas {
                 limit: to_u64(batch_bytes_max),
             });
         }
-        if request.count == 0 {
+        if produce.count == 0 {
             return Err(PartitionRequestError::Malformed(records::RecordsError::Count));
         }
-        let is_idempotent = request.stamp.is_some();
-        if is_idempotent && request.acks != Acks::All {
+        let is_idempotent = produce.stamp.is_some();
+        if is_idempotent && produce.acks != Acks::All {
             return Err(PartitionRequestError::StampWithoutAll);
         }
-        records::check_count(&request.records, request.count)?;
-        if !self.supports_opaque_batches() && records::opaque_header(&request.records).is_some() {
+        records::check_count(&produce.records, produce.count)?;
+        if !self.supports_opaque_batches() && records::opaque_header(&produce.records).is_some() {
             // Until the cluster supports opaque batches, they are reported as malformed records.
             return Err(records::RecordsError::Count.into());
         }

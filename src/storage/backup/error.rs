@@ -157,8 +157,8 @@ impl fmt::Display for Gap {
         write!(f, "the records of {}/{}", self.topic, self.partition.number)?;
         match (self.first, self.end) {
             (Some(first), Some(end)) => {
-                let last = end.value().saturating_sub(1);
-                write!(f, " at offsets {first} to {last}")?
+                let last_offset = end.value().saturating_sub(1);
+                write!(f, " at offsets {first} to {last_offset}")?
             }
             (Some(first), None) => write!(f, " from offset {first} on")?,
             // The whole partition is missing.

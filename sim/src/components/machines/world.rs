@@ -138,8 +138,9 @@ impl World {
         for knob in KNOBS {
             // The store merges its groups of changes down to half of their limit, so that limit must be at least 2.
             let lowest_limit = if knob == Knob::ChangeGroups { 2 } else { 1 };
-            let limits = [None, None, NonZeroU16::new(lowest_limit), NonZeroU16::new(2), NonZeroU16::new(4)];
-            if let Some(limit) = *pick(&mut self.rng, &limits) {
+            let limit_choices =
+                [None, None, NonZeroU16::new(lowest_limit), NonZeroU16::new(2), NonZeroU16::new(4)];
+            if let Some(limit) = *pick(&mut self.rng, &limit_choices) {
                 lowered_knobs.push((knob, limit));
             }
         }
@@ -357,9 +358,9 @@ impl World {
         self.last_applied_index = previous_index.next();
         let position = Position { index: self.last_applied_index, term: Term::new(1) };
         if self.verbose {
-            let entry_prefix = entry[..entry.len().min(PRINTED_BYTES_MAX)].escape_ascii();
+            let printed_bytes = entry[..entry.len().min(PRINTED_BYTES_MAX)].escape_ascii();
             println!(
-                "{} at {:?}, level {}: {entry_prefix}",
+                "{} at {:?}, level {}: {printed_bytes}",
                 position.index,
                 self.cluster_time.elapsed(),
                 self.reference_replica.feature_level()

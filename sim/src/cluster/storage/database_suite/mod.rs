@@ -54,8 +54,8 @@ pub fn views_are_isolated<R: DatabaseRig>(seed: u64) {
             *contents_before,
             "a view must show the last commit, and not the open transaction"
         );
-        let syncs = transaction.is_multiple_of(3);
-        commit(&mut database, transaction, syncs);
+        let must_sync = transaction.is_multiple_of(3);
+        commit(&mut database, transaction, must_sync);
     }
     for (view, expected) in views.iter().zip(&history) {
         assert_eq!(read_contents(view), *expected, "later commits must not change a view");
@@ -87,13 +87,13 @@ fn commit_until_killed<R: DatabaseRig>(plan: &KillPlan, seed: u64) {
     let mut database = create_database::<R>(&medium);
     // Some engines write only when they sync, so they need synced commits. Other engines need unsynced commits, or
     // nearly every kill would hit the wait for the disk. So half of the children sync every commit.
-    let always_syncs = plan.last_survived.is_multiple_of(2);
+    let syncs_every_commit = plan.last_survived.is_multiple_of(2);
     // Only the kill ends this loop.
     for transaction in 1..u64::MAX {
         apply_transaction::<R>(&mut database, seed, transaction);
         // All children sync transaction `last_survived - 1`, which the parent then expects to find.
-        let syncs = always_syncs || transaction + 1 == plan.last_survived;
-        plan.run_commit(transaction, || commit(&mut database, transaction, syncs));
+        let must_sync = syncs_every_commit || transaction + 1 == plan.last_survived;
+        plan.run_commit(transaction, || commit(&mut database, transaction, must_sync));
     }
 }
 
@@ -103,15 +103,20 @@ fn kill_inside_commits<R: DatabaseRig>(test_id: &str, seed: u64) {
     let mut rng = Seed::new(seed).stream("kills", 0);
     for _ in 0..KILL_COUNT {
         let medium = R::Medium::default();
-        let last_survived = rng.between(2, TRANSACTION_COUNT);
-        child::kill_in_commit(test_id, medium.real_path().expect("it has a path"), last_survived, &mut rng);
+        let last_safe_transaction = rng.between(2, TRANSACTION_COUNT);
+        child::kill_in_commit(
+            test_id,
+            medium.real_path().expect("it has a path"),
+            last_safe_transaction,
+            &mut rng,
+        );
         let recovered = reopen::<R>(&medium);
         let recovered_commit = last_commit(&recovered);
         // A child can get arbitrarily far before it is killed, so the history grows on demand.
         if to_usize(recovered_commit) >= history.len() {
             history = reference_history::<R>(seed, recovered_commit + TRANSACTION_COUNT);
         }
-        let last_synced_commit = last_survived - 1;
+        let last_synced_commit = last_safe_transaction - 1;
         check_after_crash(&recovered, &history, last_synced_commit, CrashMode::Killed);
     }
 }
@@ -121,25 +126,25 @@ fn crash_inside_commits<R: DatabaseRig>(seed: u64) {
     let history = reference_history::<R>(seed, TRANSACTION_COUNT);
     let mut rng = Seed::new(seed).stream("crashes", 0);
     for last_transaction in 1..=TRANSACTION_COUNT {
-        for cut in CRASH_KINDS {
+        for crash_mode in CRASH_KINDS {
             let medium = R::Medium::default();
             let mut database = create_database::<R>(&medium);
             let mut last_synced_commit = 0;
             for transaction in 1..=last_transaction {
                 medium.settle();
-                let syncs = rng.chance(1, 2);
+                let must_sync = rng.chance(1, 2);
                 apply_transaction::<R>(&mut database, seed, transaction);
-                commit(&mut database, transaction, syncs);
+                commit(&mut database, transaction, must_sync);
                 // The crash may interrupt the last commit, even if that commit syncs.
-                if syncs && transaction < last_transaction {
+                if must_sync && transaction < last_transaction {
                     last_synced_commit = transaction;
                 }
             }
             // The next transaction is open at the crash.
             apply_transaction::<R>(&mut database, seed, last_transaction + 1);
-            medium.cut(cut, &mut rng);
+            medium.cut(crash_mode, &mut rng);
             drop(database);
-            check_after_crash(&reopen::<R>(&medium), &history, last_synced_commit, cut);
+            check_after_crash(&reopen::<R>(&medium), &history, last_synced_commit, crash_mode);
         }
     }
 }
@@ -151,16 +156,21 @@ fn reopen<R: DatabaseRig>(medium: &R::Medium) -> Contents {
 }
 
 /// Asserts that the recovered contents are those of one commit in `history`, no older than `last_synced_commit`.
-fn check_after_crash(recovered: &Contents, history: &[Contents], last_synced_commit: u64, cut: CrashMode) {
+fn check_after_crash(
+    recovered: &Contents,
+    history: &[Contents],
+    last_synced_commit: u64,
+    crash_mode: CrashMode,
+) {
     let recovered_commit = last_commit(recovered);
     assert!(
         recovered_commit >= last_synced_commit,
-        "commit {last_synced_commit} was synced, but a crash ({cut:?}) has left commit {recovered_commit}"
+        "commit {last_synced_commit} was synced, but a crash ({crash_mode:?}) has left commit {recovered_commit}"
     );
     assert_eq!(
         Some(recovered),
         history.get(to_usize(recovered_commit)),
-        "after a crash ({cut:?}), the journal is that of commit {recovered_commit}, but the rows are not; write both in one transaction"
+        "after a crash ({crash_mode:?}), the journal is that of commit {recovered_commit}, but the rows are not; write both in one transaction"
     );
 }
 
@@ -224,8 +234,8 @@ fn create_filled<R: DatabaseRig>(medium: &R::Medium, seed: u64) -> R::Database {
     let mut database = create_database::<R>(medium);
     for transaction in 1..=TRANSACTION_COUNT {
         apply_transaction::<R>(&mut database, seed, transaction);
-        let syncs = transaction == TRANSACTION_COUNT;
-        commit(&mut database, transaction, syncs);
+        let must_sync = transaction == TRANSACTION_COUNT;
+        commit(&mut database, transaction, must_sync);
     }
     database
 }
@@ -295,7 +305,7 @@ fn install_as_file(database: &mut impl Database, medium: &impl Medium, bytes: &[
 /// Checks that a crash in `clear` or `install_file` leaves either the old or the new contents.
 fn replacements_are_atomic<R: DatabaseRig>(view: &VersionedView, seed: u64) {
     let mut rng = Seed::new(seed).stream("replacements", 0);
-    for cut in CRASH_KINDS.repeat(2) {
+    for crash_mode in CRASH_KINDS.repeat(2) {
         let medium = R::Medium::default();
         let other_seed = !seed;
         let mut database = create_filled::<R>(&medium, other_seed);
@@ -308,12 +318,12 @@ fn replacements_are_atomic<R: DatabaseRig>(view: &VersionedView, seed: u64) {
             sync(&mut database);
         }
         let new_contents = committed_contents(&database);
-        medium.cut(cut, &mut rng);
+        medium.cut(crash_mode, &mut rng);
         drop(database);
         let recovered = reopen::<R>(&medium);
         assert!(
             recovered == old_contents || recovered == new_contents,
-            "a crash ({cut:?}) has left a part of a database that was being replaced"
+            "a crash ({crash_mode:?}) has left a part of a database that was being replaced"
         );
     }
 }

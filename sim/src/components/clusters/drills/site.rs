@@ -178,8 +178,8 @@ impl Site {
         let mut request_id = None;
         let mut command_index = None;
         self.wait_for("it commits a command", |site| {
-            if let Some(id) = request_id {
-                let Some(reply) = site.fleet.replies.get(&id) else { return false };
+            if let Some(pending_id) = request_id {
+                let Some(reply) = site.fleet.replies.get(&pending_id) else { return false };
                 if let Reply::Done { at: position, .. } = reply {
                     command_index = Some(position.index);
                     return true;

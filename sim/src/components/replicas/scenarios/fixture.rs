@@ -370,6 +370,6 @@ impl Fixture {
     }
 
     pub(super) fn is_fetch_from(packet: &Packet, node: u64) -> bool {
-        matches!(packet, Packet::Fetch { from, .. } if *from == host_index(node))
+        matches!(packet, Packet::Fetch { from: from_index, .. } if *from_index == host_index(node))
     }
 }
