@@ -140,20 +140,20 @@ impl Settings {
     fn from_section(cluster: Cluster, base_dir: &Path) -> Result<Settings, ConfigError> {
         let (node_id, bind_address) = required_keys(&cluster)?;
         let timing = read_timing(&cluster.raft)?;
-        let memory = limits::memory_budget(cluster.memory_bytes.as_ref())?;
-        let default_limits = memory.limits(Limits::default());
+        let memory_budget = limits::memory_budget(cluster.memory_bytes.as_ref())?;
+        let default_limits = memory_budget.limits(Limits::default());
         let raft_limits = read_raft_limits(&cluster.raft, default_limits)?;
         let limits = limits::request_limits(&cluster.limits, raft_limits)?;
-        let connections = limits::connection_limits(&cluster.limits, memory)?;
+        let connections = limits::connection_limits(&cluster.limits, memory_budget)?;
         let metrics_address = match &cluster.metrics_address {
             Some(configured) => Some(parse_listen_address("cluster.metrics_address", configured)?),
             None => None,
         };
         let partitioning = match &cluster.partitioning {
-            Some(section) => Some(partitioning::read(section, cluster.rack.as_deref(), memory)?),
+            Some(section) => Some(partitioning::read(section, cluster.rack.as_deref(), memory_budget)?),
             None => None,
         };
-        let recorder = recorder::read(&cluster.recorder, memory)?;
+        let recorder = recorder::read(&cluster.recorder, memory_budget)?;
         let node_id = NodeId::new(node_id.value)
             .ok_or_else(|| invalid_value("cluster.node_id", node_id, "0 is not a node id: use 1 or more"))?;
         let name = cluster.name.as_ref().map(|name| parse_name("cluster.name", name)).transpose()?;
@@ -316,18 +316,22 @@ fn read_timing(raft: &Raft) -> Result<Timing, ConfigError> {
     let heartbeat_interval = duration_or(&raft.heartbeat_interval_ms, default.heartbeat_interval);
     let timing = Timing { election_timeout: timeout_min..timeout_max, heartbeat_interval };
     timing.validate().map_err(|error| {
-        let min = raft.election_timeout_min_ms.as_ref();
-        let max = raft.election_timeout_max_ms.as_ref();
-        let heartbeat = raft.heartbeat_interval_ms.as_ref();
-        let (key, invalid) = match error {
-            TimingError::HeartbeatTooShort(_) => ("cluster.raft.heartbeat_interval_ms", heartbeat),
-            TimingError::TooLong(_) => ("cluster.raft.election_timeout_max_ms", max),
+        let configured_min = raft.election_timeout_min_ms.as_ref();
+        let configured_max = raft.election_timeout_max_ms.as_ref();
+        let configured_heartbeat = raft.heartbeat_interval_ms.as_ref();
+        let (key, offending_value) = match error {
+            TimingError::HeartbeatTooShort(_) => ("cluster.raft.heartbeat_interval_ms", configured_heartbeat),
+            TimingError::TooLong(_) => ("cluster.raft.election_timeout_max_ms", configured_max),
             TimingError::EmptyRange(_) | TimingError::TooFewHeartbeats { .. } => {
-                ("cluster.raft.election_timeout_min_ms", min)
+                ("cluster.raft.election_timeout_min_ms", configured_min)
             }
         };
         // The file may omit the invalid key, which then has its default. The error then has the line of a related key.
-        let line = invalid.or(min).or(max).or(heartbeat).and_then(line_of_value);
+        let line = offending_value
+            .or(configured_min)
+            .or(configured_max)
+            .or(configured_heartbeat)
+            .and_then(line_of_value);
         ConfigError { key: key.to_owned(), line, problem: error.to_string() }
     })?;
     Ok(timing)

@@ -192,8 +192,8 @@ async fn warn_of_removals(
     steps: &[Step],
 ) -> Result<Consequences, Failure> {
     let leaving_nodes: Vec<NodeId> = Change::Steps(steps.to_vec()).leavers().collect();
-    let removes_any_node = leaving_nodes.iter().any(|node| !members.removed.contains(node));
-    if !removes_any_node {
+    let removes_any_new_node = leaving_nodes.iter().any(|node| !members.removed.contains(node));
+    if !removes_any_new_node {
         return Ok(Consequences::default());
     }
     let consequences = match client.metadata().await {

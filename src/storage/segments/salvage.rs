@@ -75,21 +75,26 @@ impl<F: Folder> Salvage<F> {
             last_serial: None,
             lost_writes: 0,
         };
-        let mut has_records = false;
-        for number in segment_numbers(&unprefixed_names) {
+        let mut has_valid_record = false;
+        for segment_number in segment_numbers(&unprefixed_names) {
             // A gap is a small file that replaces a damaged segment. If it is damaged too, the segment is tried.
-            if let Ok(Some(gap)) = Gap::load_with_prefix(&salvage.folder, prefix, number, owner_hash) {
+            if let Ok(Some(gap)) = Gap::load_with_prefix(&salvage.folder, prefix, segment_number, owner_hash)
+            {
                 salvage.apply_gap(&gap);
                 continue;
             }
-            let name = salvage.file_name(number);
-            match LoadedSegment::load_file_with_bad_blocks_zeroed(&salvage.folder, &name, number, owner_hash)
-            {
-                Ok(mut content) => {
-                    content.scan(content.length(), |decoded, _file_bytes| salvage.apply_record(decoded));
-                    has_records |= salvage.last_serial.is_some();
-                    for correction in &content.corrections {
-                        let location = ByteLocation { segment: number, offset: correction.offset };
+            let name = salvage.file_name(segment_number);
+            match LoadedSegment::load_file_with_bad_blocks_zeroed(
+                &salvage.folder,
+                &name,
+                segment_number,
+                owner_hash,
+            ) {
+                Ok(mut segment) => {
+                    segment.scan(segment.length(), |decoded, _file_bytes| salvage.apply_record(decoded));
+                    has_valid_record |= salvage.last_serial.is_some();
+                    for correction in &segment.corrections {
+                        let location = ByteLocation { segment: segment_number, offset: correction.offset };
                         salvage.corrections.insert(location, correction.byte);
                     }
                 }
@@ -97,14 +102,14 @@ impl<F: Folder> Salvage<F> {
                     tracing::warn!("{name} is missing, and the file that replaces it is damaged")
                 }
                 Err(error @ (SegmentError::Io(_) | SegmentError::OtherOwner)) => {
-                    return Err(error.into_storage_error(&place, number));
+                    return Err(error.into_storage_error(&place, segment_number));
                 }
                 Err(error @ (SegmentError::Header(_) | SegmentError::Damaged(_))) => {
-                    tracing::warn!("{}", error.into_storage_error(&place, number))
+                    tracing::warn!("{}", error.into_storage_error(&place, segment_number))
                 }
             }
         }
-        if !has_records {
+        if !has_valid_record {
             let reason = format!("it has no readable file {}log-*", salvage.file_prefix);
             return Err(StorageError::Open { place, reason });
         }

@@ -91,7 +91,7 @@ pub(super) async fn take_backups(actor: Actor) {
                 Err(error) => Err(error),
             }
         };
-        let is_served = match actor.call(backup).await {
+        let has_cluster_answered = match actor.call(backup).await {
             Ok(BackupOutcome::Interrupted { node, failure }) => {
                 // The checkers excuse this failure if that node had a fault.
                 actor.report_call(began_ns, Needs::Node(node), Some(failure));
@@ -112,7 +112,7 @@ pub(super) async fn take_backups(actor: Actor) {
             // Any error other than an outage is the cluster's answer.
             Err(error) => !error.is_outage(),
         };
-        if is_served && actor.is_work_over() {
+        if has_cluster_answered && actor.is_work_over() {
             return;
         }
         sleep(BACKUP_INTERVAL_MIN).await;

@@ -93,13 +93,13 @@ impl OwnAddress {
             return None;
         }
         let wildcard_name = gossip.wildcard_name();
-        let is_wildcard = wildcard_name.as_ref() == Some(name);
+        let is_wildcard_name = wildcard_name.as_ref() == Some(name);
         let is_own_name = gossip.own_gossip_name(&cx.config.address).as_ref() == Some(name);
-        if !is_wildcard && !is_own_name {
+        if !is_wildcard_name && !is_own_name {
             return None;
         }
         let is_usable = |address: &SocketAddr| {
-            if is_wildcard { !address.ip().is_unspecified() } else { gossip.is_reachable_at(*address) }
+            if is_wildcard_name { !address.ip().is_unspecified() } else { gossip.is_reachable_at(*address) }
         };
         if let Some(address) = self.preferred_address(addresses.iter().copied().filter(is_usable)) {
             self.current_address = Some(address);
@@ -108,7 +108,7 @@ impl OwnAddress {
         // The node's own name has no usable address, so the transport is asked next. But an empty answer may be a temporary
         // failure of DNS, which must not replace a known address.
         let keeps_known_address = addresses.is_empty() && self.current_address.is_some();
-        if !is_wildcard
+        if !is_wildcard_name
             && !keeps_known_address
             && let Some(wildcard_name) = wildcard_name
         {

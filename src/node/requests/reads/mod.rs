@@ -123,8 +123,8 @@ impl Reads {
     /// On a leader, returns the number of the new round, which the caller must pass to Raft. A follower sends its request itself.
     pub(in crate::node) fn begin_round(&mut self, cx: &mut Context) -> Option<u64> {
         let must_renew_lease = self.confirm_by_lease(cx);
-        let is_needed = must_renew_lease || !self.queued_readers.is_empty();
-        if self.round.is_some() || !is_needed {
+        let is_round_needed = must_renew_lease || !self.queued_readers.is_empty();
+        if self.round.is_some() || !is_round_needed {
             return None;
         }
         let readers = core::mem::take(&mut self.queued_readers);

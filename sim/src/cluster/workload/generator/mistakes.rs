@@ -172,9 +172,9 @@ fn invalid_command(actor: &Actor, metadata: &Metadata) -> Option<Command> {
 async fn send_oversized(actor: &Actor, client: &Client) -> Option<Attempt> {
     // A megabyte would block a slow link for seconds.
     let has_unlimited_links = actor.shape().link_kbits == 0;
-    let reaches_node = actor.one_in(2) && has_unlimited_links;
+    let should_reach_node = actor.one_in(2) && has_unlimited_links;
     // The node rejects one byte over its limit. The client itself rejects eight times as much.
-    let size_factor = if reaches_node { 1 } else { 8 };
+    let size_factor = if should_reach_node { 1 } else { 8 };
     let length = Limits::default().command_bytes_max * size_factor + 1;
     let result = client.propose(Bytes::from(vec![0; length])).await;
     Some(Attempt::new(format!("a command of {length} bytes"), result.is_ok()))
