@@ -275,9 +275,9 @@ impl Place {
     #[must_use]
     pub fn removal(&self, numbers: &Numbers) -> Option<Transaction> {
         let State::Leaving { awaits_commands_below } = &self.state else { return None };
-        if let Some(awaited_bound) = *awaits_commands_below {
+        if let Some(first_unawaited_number) = *awaits_commands_below {
             let lowest_number_in_flight = numbers.lowest_in_flight();
-            if lowest_number_in_flight < awaited_bound {
+            if lowest_number_in_flight < first_unawaited_number {
                 return None;
             }
         }
@@ -408,9 +408,9 @@ impl Place {
                 Err(error) => return Err(error),
             },
             State::Waiting { watch, rereads_on_change } => match watch.answered(applied, answer) {
-                Ok(watched) if watched.changes.is_empty() => return Ok(false),
+                Ok(watch_page) if watch_page.changes.is_empty() => return Ok(false),
                 Ok(_) if *rereads_on_change => self.begin_reading_latest(),
-                Ok(watched) => self.apply_changes(watched)?,
+                Ok(watch_page) => self.apply_changes(watch_page)?,
                 Err(ClientError::Refused(Refusal::Compacted(_))) => self.begin_reading_latest(),
                 Err(error) => return Err(error),
             },
@@ -421,7 +421,7 @@ impl Place {
             State::Draining { unread_range, watch, waits_for_round } => {
                 if let Some(active_watch) = watch {
                     let watch_result = active_watch.answered(applied, answer);
-                    if watch_result.is_ok_and(|watched| watched.changes.is_empty()) {
+                    if watch_result.is_ok_and(|watch_page| watch_page.changes.is_empty()) {
                         return Ok(false);
                     }
                     // After a change or an error, read the queue again.
@@ -469,8 +469,8 @@ impl Place {
     }
 
     /// Applies changes to the known queue, until the participant may proceed.
-    fn apply_changes(&mut self, watched: kv::Changes) -> Result<(), ClientError> {
-        let mut remaining_changes = watched.changes.into_iter().peekable();
+    fn apply_changes(&mut self, watch_page: kv::Changes) -> Result<(), ClientError> {
+        let mut remaining_changes = watch_page.changes.into_iter().peekable();
         while let Some(change) = remaining_changes.next() {
             self.entries.retain(|(key, _)| *key != change.key);
             if let Some(entry) = change.after
@@ -483,7 +483,7 @@ impl Place {
             if remaining_changes.peek().is_some_and(|next_change| next_change.at == change.at) {
                 continue;
             }
-            self.check_queue(watched.until)?;
+            self.check_queue(watch_page.until)?;
             let is_rule_met = matches!(self.state, State::Proceeding | State::WritingMarker { .. });
             if is_rule_met {
                 break;

@@ -187,8 +187,9 @@ impl Metadata {
     /// Returns whether a node takes no new replica because it is draining. An operator may already have seen that
     /// the node is empty, and be about to remove it.
     pub(super) fn refuses_replicas(&self, node: NodeId) -> bool {
-        self.node(node)
-            .is_some_and(|record| record.is_draining && self.feature_level() >= DRAIN_BLOCKS_REPLICAS)
+        self.node(node).is_some_and(|node_record| {
+            node_record.is_draining && self.feature_level() >= DRAIN_BLOCKS_REPLICAS
+        })
     }
 
     /// Checks that each assignment has `replication_factor` different nodes, and that enough of them are active.
@@ -196,9 +197,9 @@ impl Metadata {
         if assignments.is_empty() {
             return Err(Refusal::NoPartitions);
         }
-        let partition_count = self.partition_count.saturating_add(assignments.len());
-        if partition_count > PARTITIONS_MAX {
-            return Err(Refusal::TooManyPartitions(to_u64(partition_count)));
+        let total_partition_count = self.partition_count.saturating_add(assignments.len());
+        if total_partition_count > PARTITIONS_MAX {
+            return Err(Refusal::TooManyPartitions(to_u64(total_partition_count)));
         }
         for (number, assignment) in (0..).zip(assignments) {
             let distinct_nodes: BTreeSet<&NodeId> = assignment.iter().collect();

@@ -85,7 +85,7 @@ impl Replicas {
 
     /// Handles a leader's fetch response for one partition.
     pub(super) fn handle_delivery(&mut self, leader: NodeId, delivery: Delivery) {
-        let Delivery { partition: id, mut fetched, records: batches } = delivery;
+        let Delivery { partition: id, fetched: mut response, records: batches } = delivery;
         let has_records = !batches.is_empty();
         // The response is matched against the replica's state, because `sent_fetch` is cleared while a retry is due.
         let mut awaited_fetch = self.next_fetch(id);
@@ -94,10 +94,10 @@ impl Replicas {
             // an outdated high watermark and log start in `knows`. Neither makes the records invalid.
             awaited_fetch = self.replica(id).and_then(Replica::awaited_fetch);
             if let Some((_leader, fetch)) = awaited_fetch {
-                fetched.fetch.knows = fetch.knows;
+                response.fetch.knows = fetch.knows;
             }
         }
-        if awaited_fetch != Some((leader, fetched.fetch)) {
+        if awaited_fetch != Some((leader, response.fetch)) {
             return;
         }
         // Records that do not fit on the disk or are damaged are dropped, and fetched again later.
@@ -108,18 +108,18 @@ impl Replicas {
         let hosted = Hosted::of(&mut self.hosted, id);
         if self.is_disk_full {
             // This answers a log start query. `sent_fetch` stays set, so the query is repeated only after the retry interval.
-            if let Answer::OutOfRange { start } = fetched.answer {
+            if let Answer::OutOfRange { start } = response.answer {
                 hosted.replica.handle_leader_log_start(start);
             }
             self.apply_effects(id);
             return;
         }
-        let is_refused = matches!(fetched.answer, Answer::Refused(_));
+        let has_leader_refused = matches!(response.answer, Answer::Refused(_));
         let old_log_end = hosted.replica.log().end;
-        let is_accepted = hosted.replica.fetched(&fetched, batches);
-        let are_records_rejected = has_records && hosted.replica.log().end == old_log_end;
+        let is_response_handled = hosted.replica.fetched(&response, batches);
+        let has_appended_no_records = has_records && hosted.replica.log().end == old_log_end;
         // After progress, the next fetch is sent at once. Otherwise it waits for the retry interval or a metadata change.
-        if is_accepted && !is_refused && !are_records_rejected {
+        if is_response_handled && !has_leader_refused && !has_appended_no_records {
             hosted.sent_fetch = None;
         }
         self.apply_effects(id);

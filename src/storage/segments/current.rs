@@ -173,7 +173,7 @@ impl MoveProgress {
     }
 
     /// Returns whether the latest move was out of this segment, and has found lost records in it.
-    pub(super) fn has_found_damage(&self, segment: u64) -> bool {
-        self.is_damaged && self.segment == segment
+    pub(super) fn has_found_damage(&self, segment_number: u64) -> bool {
+        self.is_damaged && self.segment == segment_number
     }
 }

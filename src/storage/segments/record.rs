@@ -134,13 +134,13 @@ impl SegmentHeader {
 
     /// Rebuilds the damaged header of a segment from its first record, if that is intact.
     ///
-    /// `bytes` is the whole segment. The salt in it may be damaged, too. So this solves for a *mask*: the bits of the stored salt
+    /// `segment` is the whole segment. The salt in it may be damaged, too. So this solves for a *mask*: the bits of the stored salt
     /// that must flip for the first record's header to be valid. The resulting salt may differ from the original one, but has
     /// the same effect on all checksums. The checksum of the record's body verifies it.
-    pub(super) fn rebuild(bytes: &[u8], number: u64, owner_hash: u64) -> Option<SegmentHeader> {
-        let record = bytes.get(to_usize(SEGMENT_HEADER_BYTES)..)?;
+    pub(super) fn rebuild(segment: &[u8], number: u64, owner_hash: u64) -> Option<SegmentHeader> {
+        let record = segment.get(to_usize(SEGMENT_HEADER_BYTES)..)?;
         let first_record_header = RecordHeader::decode(record)?;
-        let stored_salt = u64_at(bytes, SALT_OFFSET);
+        let stored_salt = u64_at(segment, SALT_OFFSET);
         let header_with_mask =
             |salt_mask: u64| SegmentHeader { number, salt: stored_salt ^ salt_mask, owner_hash };
         let checksum_with_mask = |salt_mask| {
@@ -168,15 +168,16 @@ impl SegmentHeader {
     }
 
     /// Returns the checksum of a record's header at `offset`.
-    fn header_checksum(&self, offset: u64, header: &RecordHeader) -> u32 {
-        let mut crc = self.location_and_link_checksum(offset, header.serial, header.previous_checksum);
-        crc = crc32c_append(crc, &to_u64(header.body_length).to_le_bytes());
-        crc32c_append(crc, &header.checksum.to_le_bytes())
+    fn header_checksum(&self, offset: u64, record_header: &RecordHeader) -> u32 {
+        let mut crc =
+            self.location_and_link_checksum(offset, record_header.serial, record_header.previous_checksum);
+        crc = crc32c_append(crc, &to_u64(record_header.body_length).to_le_bytes());
+        crc32c_append(crc, &record_header.checksum.to_le_bytes())
     }
 
     /// Returns whether a record's header is valid at `offset`.
-    pub(super) fn is_valid_header(&self, offset: u64, header: RecordHeader) -> bool {
-        header.header_checksum == self.header_checksum(offset, &header)
+    pub(super) fn is_valid_header(&self, offset: u64, record_header: RecordHeader) -> bool {
+        record_header.header_checksum == self.header_checksum(offset, &record_header)
     }
 
     /// Completes a record whose body begins after [`RECORD_HEADER_BYTES`] in `record`.
@@ -189,12 +190,12 @@ impl SegmentHeader {
         previous_checksum: u32,
         record: &mut Vec<u8>,
     ) -> u32 {
-        let header =
+        let record_header =
             self.build_record_header(offset, serial, previous_checksum, &record[RECORD_HEADER_BYTES..]);
-        record[..RECORD_HEADER_BYTES].copy_from_slice(&header.encode());
+        record[..RECORD_HEADER_BYTES].copy_from_slice(&record_header.encode());
         let alignment = to_usize(ALIGNMENT);
         record.resize(record.len().next_multiple_of(alignment), 0);
-        header.checksum
+        record_header.checksum
     }
 
     /// Returns the header of a record with this body at `offset`.
@@ -207,19 +208,24 @@ impl SegmentHeader {
     ) -> RecordHeader {
         let checksum = self.record_checksum(offset, serial, previous_checksum, body);
         // The header checksum does not cover itself, so it can be computed with a placeholder.
-        let header =
+        let record_header =
             RecordHeader { body_length: body.len(), checksum, serial, previous_checksum, header_checksum: 0 };
-        RecordHeader { header_checksum: self.header_checksum(offset, &header), ..header }
+        RecordHeader { header_checksum: self.header_checksum(offset, &record_header), ..record_header }
     }
 
     /// Returns the index of the single bit in `body` whose flip explains the checksum mismatch, if there is one.
     ///
     /// The difference that a bit makes to a CRC depends only on its distance from the end.
-    pub(super) fn find_flipped_bit(&self, offset: u64, header: RecordHeader, body: &[u8]) -> Option<usize> {
+    pub(super) fn find_flipped_bit(
+        &self,
+        offset: u64,
+        record_header: RecordHeader,
+        body: &[u8],
+    ) -> Option<usize> {
         /// The polynomial of CRC32C, in reversed bit order.
         const POLYNOMIAL: u32 = 0x82F6_3B78;
-        let observed_difference =
-            header.checksum ^ self.record_checksum(offset, header.serial, header.previous_checksum, body);
+        let observed_difference = record_header.checksum
+            ^ self.record_checksum(offset, record_header.serial, record_header.previous_checksum, body);
         // Runs the CRC's shift register on a single set bit. After each step, the register holds the difference that `bit` makes.
         let mut difference = 1_u32;
         for bit in (0..body.len() * 8).rev() {
@@ -233,8 +239,9 @@ impl SegmentHeader {
     }
 
     /// Returns whether the body of a record is valid at `offset`.
-    pub(super) fn is_valid_body(&self, offset: u64, header: RecordHeader, body: &[u8]) -> bool {
-        header.checksum == self.record_checksum(offset, header.serial, header.previous_checksum, body)
+    pub(super) fn is_valid_body(&self, offset: u64, record_header: RecordHeader, body: &[u8]) -> bool {
+        record_header.checksum
+            == self.record_checksum(offset, record_header.serial, record_header.previous_checksum, body)
     }
 }
 
@@ -359,9 +366,9 @@ impl OffsetFinder<'_> {
     }
 
     /// Returns the offset for which this header was written. For bytes that are no header, the result is arbitrary.
-    pub(super) fn find(&self, header: &RecordHeader) -> u64 {
-        let checksum_at_offset_zero = self.segment_header.header_checksum(0, header);
-        self.solver.solve(header.header_checksum ^ checksum_at_offset_zero)
+    pub(super) fn find(&self, record_header: &RecordHeader) -> u64 {
+        let checksum_at_offset_zero = self.segment_header.header_checksum(0, record_header);
+        self.solver.solve(record_header.header_checksum ^ checksum_at_offset_zero)
     }
 }
 

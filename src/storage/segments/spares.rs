@@ -74,23 +74,23 @@ impl Pool {
     }
 
     /// Returns a name for a new spare file that no other file has.
-    fn unused_name(&self, current_segment: u64) -> String {
-        let is_taken = |name: &String| {
+    fn unused_name(&self, current_segment_number: u64) -> String {
+        let is_in_use = |name: &String| {
             self.last_taken_name.as_ref() == Some(name) || self.files.iter().any(|spare| spare.name == *name)
         };
         // Each file of the pool, and the one that was taken last, can occupy one name. So one more candidate is enough.
-        let taken_count_max = self.files.len() + 1;
-        let mut candidates =
-            (0..=taken_count_max).map(|position| format!("spare-after-{current_segment:016x}-{position}"));
-        candidates.find(|name| !is_taken(name)).expect("there is a name more than files")
+        let used_name_count_max = self.files.len() + 1;
+        let mut candidates = (0..=used_name_count_max)
+            .map(|suffix| format!("spare-after-{current_segment_number:016x}-{suffix}"));
+        candidates.find(|name| !is_in_use(name)).expect("there is a name more than files")
     }
 }
 
 impl Spares {
-    /// Finds the spare files among `names`.
-    pub(super) fn find(folder: &dyn DynFolder, names: &[String]) -> io::Result<Spares> {
+    /// Finds the spare files among `file_names`.
+    pub(super) fn find(folder: &dyn DynFolder, file_names: &[String]) -> io::Result<Spares> {
         let mut pool = Pool::default();
-        for name in names.iter().filter(|name| name.starts_with("spare-")) {
+        for name in file_names.iter().filter(|name| name.starts_with("spare-")) {
             let length = folder.open(name)?.length()?;
             pool.files.push(Spare { name: name.clone(), length });
         }
@@ -110,10 +110,10 @@ impl Spares {
         self.lock().segments_per_snapshot = to_usize(segment_count);
     }
 
-    /// Takes a spare file of at least `length` bytes.
-    pub(super) fn take(&self, length: u64) -> Option<Spare> {
+    /// Takes a spare file of at least `length_min` bytes.
+    pub(super) fn take(&self, length_min: u64) -> Option<Spare> {
         let mut pool = self.lock();
-        let position = pool.files.iter().rposition(|spare| spare.length >= length)?;
+        let position = pool.files.iter().rposition(|spare| spare.length >= length_min)?;
         let spare = pool.files.remove(position);
         pool.last_taken_name = Some(spare.name.clone());
         Some(spare)
@@ -121,13 +121,13 @@ impl Spares {
 
     /// Creates a spare file of `length` zeros, and discards it if the pool is full by then.
     ///
-    /// `current_segment` is the number of the current segment, which becomes a part of the name.
+    /// `current_segment_number` is the number of the current segment, which becomes a part of the name.
     pub(super) fn create(
         &self,
         folder: &dyn DynFolder,
         mode: CreationMode,
         length: u64,
-        current_segment: u64,
+        current_segment_number: u64,
     ) -> io::Result<()> {
         create_zeroed(folder, mode, length)?;
         let temporary_name = mode.temporary_name();
@@ -135,7 +135,7 @@ impl Spares {
         if pool.is_full() {
             return folder.remove(temporary_name);
         }
-        let name = pool.unused_name(current_segment);
+        let name = pool.unused_name(current_segment_number);
         folder.rename(temporary_name, &name)?;
         pool.files.push(Spare { name, length });
         Ok(())
@@ -183,8 +183,8 @@ impl Preallocator {
     }
 
     /// Returns whether `start` has not been called since this segment became the current one.
-    pub(super) fn is_due(&self, current_segment: u64) -> bool {
-        self.started_for_segment.is_none_or(|started_for| started_for < current_segment)
+    pub(super) fn is_due(&self, current_segment_number: u64) -> bool {
+        self.started_for_segment.is_none_or(|started_for| started_for < current_segment_number)
     }
 
     /// Starts to create files of `length` bytes until there are more than `reserved_file_count`.
@@ -192,11 +192,11 @@ impl Preallocator {
         &mut self,
         spares: &Spares,
         length: u64,
-        current_segment: u64,
+        current_segment_number: u64,
         reserved_file_count: usize,
     ) {
         self.wait();
-        self.started_for_segment = Some(current_segment);
+        self.started_for_segment = Some(current_segment_number);
         if spares.count() > reserved_file_count {
             return;
         }
@@ -206,7 +206,8 @@ impl Preallocator {
         self.done_receiver = Some(done_receiver);
         self.folder.run(Box::new(move || {
             while spares.count() <= reserved_file_count {
-                if let Err(error) = spares.create(&*folder, CreationMode::InAdvance, length, current_segment)
+                if let Err(error) =
+                    spares.create(&*folder, CreationMode::InAdvance, length, current_segment_number)
                 {
                     // The file is created again when a batch needs it, and the error is reported then.
                     tracing::debug!(%error, "cannot create the file of a segment in advance");
@@ -295,8 +296,8 @@ pub(super) const LIVE_FILE_PREFIX: &str = "";
 pub(super) const GAP_SUFFIX: &str = ".gap";
 
 /// Returns the numbers of the segments and [gaps](super::gap) among these files, in ascending order.
-pub(super) fn segment_numbers(names: &[String]) -> Vec<u64> {
-    let mut numbers: Vec<u64> = names.iter().filter_map(|name| parse_segment_number(name)).collect();
+pub(super) fn segment_numbers(file_names: &[String]) -> Vec<u64> {
+    let mut numbers: Vec<u64> = file_names.iter().filter_map(|name| parse_segment_number(name)).collect();
     numbers.sort_unstable();
     // After a crash, a segment and its gap can both exist.
     numbers.dedup();

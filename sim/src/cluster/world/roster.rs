@@ -196,30 +196,30 @@ impl Roster {
     pub(super) fn config(
         &self,
         host: u64,
-        feature_level: u16,
+        feature_level_max: u16,
         names: Names,
         gossip_address: SocketAddr,
     ) -> Config {
         let shape = &self.shape;
         let id = self.id(host);
         // The address that the node advertises.
-        let address = names.advertised_by(host).name();
+        let advertised_address = names.advertised_by(host).name();
         let peers = match self.joined_nodes.get(&host) {
-            Some(node) => node.peers.iter().filter(|peer| **peer != address).cloned().collect(),
+            Some(node) => node.peers.iter().filter(|peer| **peer != advertised_address).cloned().collect(),
             None => {
                 shape.peers(host).into_iter().map(|peer| names.name_in_config(host, peer).name()).collect()
             }
         };
         Config {
             id: node_id(id),
-            address,
+            address: advertised_address,
             peers,
             timing: shape.timing(),
-            limits: Limits { feature_level_max: feature_level, ..shape.limits() },
+            limits: Limits { feature_level_max, ..shape.limits() },
             flow: shape.flow(),
             votes: shape.votes(id),
             gossip: shape.gossip(host, gossip_address),
-            partitioning: shape.partitioning(host, feature_level),
+            partitioning: shape.partitioning(host, feature_level_max),
         }
     }
 

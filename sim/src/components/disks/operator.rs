@@ -312,39 +312,41 @@ fn describe_unfinished_work(cluster: &Cluster) -> Option<String> {
     if !are_all_active(cluster) || metadata.plan().is_some() {
         return Some(format!("a node is not active, or there is a plan: {:?}", metadata.plan()));
     }
-    for (id, partition) in metadata.all_partitions() {
+    for (partition_id, partition) in metadata.all_partitions() {
         let lagging_replicas: Vec<&NodeId> =
             partition.replicas.iter().filter(|node| !partition.in_sync.contains(node)).collect();
         let waits_for_space = lagging_replicas.iter().any(|node| cluster.checker.full_nodes.contains(node));
         let is_settled = lagging_replicas.is_empty() && partition.reassignment.is_none();
         if !is_settled && !waits_for_space {
-            return Some(format!("partition {id} is not in sync, or still moves: {partition:?}"));
+            return Some(format!("partition {partition_id} is not in sync, or still moves: {partition:?}"));
         }
     }
-    describe_misplaced_partition(metadata, &|id, node| has_space(cluster, id, node))
+    describe_misplaced_partition(metadata, &|partition_id, node| has_space(cluster, partition_id, node))
 }
 
 /// Returns whether a partition clearly fits on a node beside the node's other partitions, with a margin of 50%.
-fn has_space(cluster: &Cluster, id: PartitionId, node: NodeId) -> bool {
-    let produced_bytes = |id| cluster.checker.produced_bytes.get(&id).copied().unwrap_or(0);
-    let record_bytes =
-        produced_bytes(id) + cluster.metadata().partitions_of(node).map(produced_bytes).sum::<u64>();
+fn has_space(cluster: &Cluster, partition_id: PartitionId, node: NodeId) -> bool {
+    let produced_bytes =
+        |partition_id| cluster.checker.produced_bytes.get(&partition_id).copied().unwrap_or(0);
+    let record_bytes = produced_bytes(partition_id)
+        + cluster.metadata().partitions_of(node).map(produced_bytes).sum::<u64>();
     let needed_bytes = record_bytes + record_bytes / 2 + OVERHEAD_SEGMENTS * SEGMENT_BYTES;
     needed_bytes <= cluster.hosts[&node].capacity_bytes
 }
 
 /// Checks that each in-sync replica has all acknowledged records.
 fn check_records(cluster: &Cluster) {
-    for (id, end_offset) in &cluster.checker.acknowledged_end_offsets {
-        let Some(partition) = cluster.metadata().partition(*id) else {
+    for (partition_id, end_offset) in &cluster.checker.acknowledged_end_offsets {
+        let Some(partition) = cluster.metadata().partition(*partition_id) else {
             // The topic was deleted.
             continue;
         };
         for node in &partition.in_sync {
-            let replica = cluster.processes.node(*node).replicas().and_then(|replicas| replicas.replica(*id));
+            let replica =
+                cluster.processes.node(*node).replicas().and_then(|replicas| replicas.replica(*partition_id));
             assert!(
                 replica.is_some_and(|replica| replica.log().end >= *end_offset),
-                "node {node} lacks records of partition {id}"
+                "node {node} lacks records of partition {partition_id}"
             );
         }
     }

@@ -154,12 +154,12 @@ impl Engine {
         if is_first_chunk {
             self.begin_receiving_rows(source, version, time, chunk.revision)?;
         }
-        let expects_chunk = |estimate: &mut SizeEstimate| {
+        let is_waiting_for_chunk = |estimate: &mut SizeEstimate| {
             estimate.revision == chunk.revision && estimate.after_key == chunk.after_key
         };
-        if let Some(estimate) = self.incoming.estimate.take_if(expects_chunk) {
-            let old_rows = self.scan_old_rows(estimate.old_rows, chunk_bytes);
-            return self.continue_estimate(estimate.new_rows_bytes + chunk_bytes, old_rows, chunk);
+        if let Some(estimate) = self.incoming.estimate.take_if(is_waiting_for_chunk) {
+            let old_rows_scan = self.scan_old_rows(estimate.old_rows, chunk_bytes);
+            return self.continue_estimate(estimate.new_rows_bytes + chunk_bytes, old_rows_scan, chunk);
         }
         let Some(spool) = &mut self.incoming.spool else {
             // The first chunk needs no check, because storing it deletes the old rows.
@@ -180,8 +180,8 @@ impl Engine {
         let spooled_bytes = spool.length() + chunk_bytes;
         if !self.space.can_spare(spooled_bytes) {
             self.discard_spool()?;
-            let old_rows = self.scan_old_rows(OldRowsScan::default(), chunk_bytes);
-            return self.continue_estimate(spooled_bytes, old_rows, chunk);
+            let old_rows_scan = self.scan_old_rows(OldRowsScan::default(), chunk_bytes);
+            return self.continue_estimate(spooled_bytes, old_rows_scan, chunk);
         }
         // An earlier shortage ends when this attempt gets as far as the failed one, or finishes.
         if spooled_bytes >= self.incoming.failed_attempt_bytes || chunk.is_last {
@@ -249,10 +249,10 @@ impl Engine {
     fn continue_estimate(
         &mut self,
         new_rows_bytes: u64,
-        old_rows: OldRowsScan,
+        old_rows_scan: OldRowsScan,
         chunk: &RowsChunk,
     ) -> DatabaseResult<bool> {
-        let old_rows_bytes = self.header.rows_bytes.max(old_rows.bytes);
+        let old_rows_bytes = self.header.rows_bytes.max(old_rows_scan.bytes);
         // The pages of a B-tree can be half empty, so the growth counts twice.
         let growth_bytes = new_rows_bytes.saturating_sub(old_rows_bytes);
         let needed_bytes = new_rows_bytes + growth_bytes;
@@ -278,7 +278,7 @@ impl Engine {
             revision: chunk.revision,
             after_key: chunk.last_key(),
             new_rows_bytes,
-            old_rows,
+            old_rows: old_rows_scan,
         });
         Ok(fits)
     }
@@ -460,7 +460,7 @@ impl Engine {
         self.has_loaded_spool = true;
         let Some(spool) = Spool::load(directory)? else { return self.discard_spool() };
         let is_for_this_history = match spool.completed_for_snapshot {
-            Some(snapshot) => snapshot == self.position.revision() || self.is_anchored(),
+            Some(snapshot_revision) => snapshot_revision == self.position.revision() || self.is_anchored(),
             // An incomplete spool replaces nothing until a source has finished it.
             None => true,
         };

@@ -60,15 +60,15 @@ impl InFlightBatch {
         }
         let kept_count = self.callers.len() - newly_expired_count;
         // If no leader can have written the batch, this removes the expired records, and returns the reason for the delay.
-        let unwritten_reason = self.request.trim_if_unwritten(target, kept_count);
-        let is_trimmed = unwritten_reason.is_some();
-        let result = match (unwritten_reason, self.request.outcome()) {
+        let delay_reason = self.request.trim_if_unwritten(target, kept_count);
+        let is_trimmed = delay_reason.is_some();
+        let batch_result = match (delay_reason, self.request.outcome()) {
             (Some(reason), _) => Err(ProduceFailure::TooLate(reason)),
             // The batch has its outcome, and waits only for the batches before it.
             (None, Some(outcome)) => first_record_result(&outcome),
             (None, None) => Err(ProduceFailure::Unknown("no answer in time".to_owned())),
         };
-        notify_callers(self.callers.drain(..newly_expired_count), self.expired_record_count, &result);
+        notify_callers(self.callers.drain(..newly_expired_count), self.expired_record_count, &batch_result);
         if is_trimmed {
             self.expired_record_count = 0;
             kept_count > 0
@@ -81,11 +81,11 @@ impl InFlightBatch {
     /// Reports the result to the remaining callers, and returns it. The request must have ended.
     pub(super) fn report_to_callers(self) -> Result<Answer, Unanswered> {
         let outcome = self.request.into_outcome();
-        let result = first_record_result(&outcome);
-        if let Err(error) = &result {
+        let batch_result = first_record_result(&outcome);
+        if let Err(error) = &batch_result {
             tracing::debug!("a batch of {} bytes: {error}", self.bytes);
         }
-        notify_callers(self.callers.into_iter(), self.expired_record_count, &result);
+        notify_callers(self.callers.into_iter(), self.expired_record_count, &batch_result);
         outcome.result
     }
 }
