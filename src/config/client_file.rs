@@ -77,12 +77,12 @@ impl ClientFile {
                     })?);
             }
             let Some(address_list) = address_list else { continue };
-            for item in list_items(address_list) {
+            for address_text in list_items(address_list) {
                 let line_error = |error| unreadable_file_error(path, format!("line {line_number}: {error}"));
                 // The item is validated in its original case. The error quotes it, and would not recognize and redact a
                 // private key in lower case.
-                item.parse::<PeerName>().map_err(line_error)?;
-                let address: PeerName = item.to_ascii_lowercase().parse().map_err(line_error)?;
+                address_text.parse::<PeerName>().map_err(line_error)?;
+                let address: PeerName = address_text.to_ascii_lowercase().parse().map_err(line_error)?;
                 if !addresses.contains(&address) {
                     addresses.push(address);
                 }

@@ -269,14 +269,14 @@ impl Messages {
         // The network records here which faults have had an effect.
         let effects = Arc::clone(&lock(&self.site.node_faults).effects);
         let now_ns = now * MILLISECOND;
-        let delivery = lock(&self.site.network_faults).decide_outcome(
+        let outcome = lock(&self.site.network_faults).decide_outcome(
             from,
             to,
             NOMINAL_MESSAGE_BYTES,
             now_ns,
             &mut lock(&effects),
         );
-        match delivery {
+        match outcome {
             NetworkOutcome::Delivered { delay: delay_micros, .. } => {
                 self.schedule(
                     now + delay_micros.div_ceil(1000),

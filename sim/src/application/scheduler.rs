@@ -83,8 +83,8 @@ impl Scheduler {
 
     /// Runs until the test has ended or the run has failed, but not beyond the time `until_ms`.
     pub(super) fn run(&mut self, until_ms: u64) {
-        let mut ms_without_faults = 0;
-        let mut ms_with_faults = 0;
+        let mut ms_outside_random_faults = 0;
+        let mut ms_in_random_faults = 0;
         for now in 0..until_ms {
             set_sim_nanos(now * MILLISECOND);
             self.journal.set_now(now);
@@ -123,11 +123,13 @@ impl Scheduler {
             }
             let has_random_faults = self.world.controls.borrow().chaos.last_period_ends_at().is_some();
             if has_random_faults {
-                ms_with_faults += 1;
+                ms_in_random_faults += 1;
             } else {
-                ms_without_faults += 1;
+                ms_outside_random_faults += 1;
             }
-            if let Some(headline) = self.describe_exceeded_limit(ms_without_faults, ms_with_faults) {
+            if let Some(headline) =
+                self.describe_exceeded_limit(ms_outside_random_faults, ms_in_random_faults)
+            {
                 journal.step(Lane::Test, || journal.fail(Cause::Deadline, self.describe_timeout(headline)));
                 return;
             }
@@ -141,9 +143,9 @@ impl Scheduler {
         }
         // The programs may hold the world, which would be a reference cycle. Their destructors may need a runtime.
         let programs = core::mem::take(&mut self.world.controls.borrow_mut().programs);
-        let guard = self.test_process.enter();
+        let runtime_guard = self.test_process.enter();
         drop(programs);
-        drop(guard);
+        drop(runtime_guard);
         self.test_process.end();
         self.context.connections.end_process(TEST_HOST, CrashMode::Lost);
         self.context.messages.clear();
@@ -219,7 +221,7 @@ impl Scheduler {
             self.supervisors.push(Supervisor::new(&self.context, added_host, node_config));
         }
         let controls = self.world.controls.clone();
-        let is_outside_fault_period = {
+        let is_outside_random_faults = {
             let Controls { chaos, schedule, .. } = &mut *controls.borrow_mut();
             chaos.generate_due_faults(now, schedule);
             chaos.last_period_ends_at().is_none()
@@ -236,14 +238,14 @@ impl Scheduler {
             .iter()
             .find_map(|window| host_restarting_at(now, window, host_count));
         for host in 1..=host_count {
-            let is_stopped = controls.borrow().stopped_hosts.contains(&host);
-            let is_down = controls.borrow().schedule.is_down(host);
+            let is_stopped_by_test = controls.borrow().stopped_hosts.contains(&host);
+            let has_crash_fault = controls.borrow().schedule.is_down(host);
             let program = controls.borrow().programs.get(&host).cloned();
             let supervisor = self.supervisor(host);
-            supervisor.complete_crash_if_due(now, is_outside_fault_period);
-            if is_stopped || restarting_host == Some(host) {
+            supervisor.complete_crash_if_due(now, is_outside_random_faults);
+            if is_stopped_by_test || restarting_host == Some(host) {
                 supervisor.terminate(now);
-            } else if !is_down && let Some(program) = program {
+            } else if !has_crash_fault && let Some(program) = program {
                 supervisor.start_if_due(now, &program);
             }
             if supervisor.is_running() {
@@ -307,15 +309,19 @@ impl Scheduler {
     }
 
     /// Describes the time limit that the test has exceeded, if there is one.
-    fn describe_exceeded_limit(&self, ms_without_faults: u64, ms_with_faults: u64) -> Option<String> {
-        if ms_without_faults > self.deadline_ms {
+    fn describe_exceeded_limit(
+        &self,
+        ms_outside_random_faults: u64,
+        ms_in_random_faults: u64,
+    ) -> Option<String> {
+        if ms_outside_random_faults > self.deadline_ms {
             return Some(format!(
                 "the test has not ended within its deadline of {}, not counting its random faults.",
                 format_seconds(self.deadline_ms)
             ));
         }
         // Each call of `random_faults` takes a little longer than its faults, so this compares whole seconds.
-        if ms_with_faults / 1000 > self.fault_time_max_ms / 1000 {
+        if ms_in_random_faults / 1000 > self.fault_time_max_ms / 1000 {
             return Some(format!(
                 "the test has not ended after {} of random faults, which is ten times its deadline.",
                 format_seconds(self.fault_time_max_ms)

@@ -149,9 +149,9 @@ impl Gate {
     }
 
     /// Adds the writes of a `Ready` to the open batch. Returns its number if it counts as durable already.
-    pub(super) fn persist(&mut self, persist: Persist) -> Option<ReadyNumber> {
-        let ready_number = persist.number;
-        if let Some(snapshot) = persist.snapshot {
+    pub(super) fn persist(&mut self, ready: Persist) -> Option<ReadyNumber> {
+        let ready_number = ready.number;
+        if let Some(snapshot) = ready.snapshot {
             // A snapshot from the leader replaces the whole log, and any pending compaction.
             self.open_batch.entries.clear();
             self.open_batch.compact = None;
@@ -159,17 +159,17 @@ impl Gate {
             self.open_batch.snapshot = Some(snapshot);
             self.open_dependents.has_snapshot = true;
         }
-        if let Some(first_entry) = persist.entries.first() {
+        if let Some(first_entry) = ready.entries.first() {
             // New entries replace those from the same index on, in an unwritten batch as in the log itself.
             self.open_batch.entries.retain(|entry| entry.at.index < first_entry.at.index);
         }
-        if let Some(last_entry) = persist.entries.last() {
+        if let Some(last_entry) = ready.entries.last() {
             self.log_end = last_entry.at;
         }
-        self.open_batch.entries.extend(persist.entries);
+        self.open_batch.entries.extend(ready.entries);
         // A `Ready` has a hard state only if that has changed.
-        self.open_batch.hard_state = persist.hard_state.or(self.open_batch.hard_state);
-        self.must_write |= persist.must_sync;
+        self.open_batch.hard_state = ready.hard_state.or(self.open_batch.hard_state);
+        self.must_write |= ready.must_sync;
         if self.must_write {
             self.open_dependents.ready = Some(ready_number);
         } else if let Some(in_flight) = &mut self.in_flight {
@@ -190,9 +190,9 @@ impl Gate {
     }
 
     /// Adds the Raft state that results from a forced recovery to the first batch. No message depends on it.
-    pub(super) fn add_state_after_recovery(&mut self, first_state: &crate::raft::Recovered) {
-        self.open_batch.snapshot = Some(first_state.snapshot.clone());
-        self.open_batch.hard_state = Some(first_state.hard_state);
+    pub(super) fn add_state_after_recovery(&mut self, recovered_state: &crate::raft::Recovered) {
+        self.open_batch.snapshot = Some(recovered_state.snapshot.clone());
+        self.open_batch.hard_state = Some(recovered_state.hard_state);
     }
 
     /// Adds a new formation state to the open batch and, when the node becomes a member, its first Raft state.
@@ -258,7 +258,7 @@ impl Gate {
         outbound: OutboundMessage,
         depends_on: Option<ReadyNumber>,
     ) -> Option<OutboundMessage> {
-        let batch = if let Some(ready_number) = depends_on
+        let batch_id = if let Some(ready_number) = depends_on
             && ready_number > self.last_durable_ready
         {
             self.batch_of(ready_number)
@@ -267,7 +267,7 @@ impl Gate {
         } else {
             FIRST_BATCH
         };
-        self.held.push_back(HeldMessage { batch, outbound });
+        self.held.push_back(HeldMessage { batch: batch_id, outbound });
         None
     }
 
@@ -275,7 +275,7 @@ impl Gate {
     ///
     /// This forces a write. Without it, a new commit index would wait until the batch must be written for another reason.
     pub(super) fn pass_or_hold_for_commit(&mut self, outbound: OutboundMessage) -> Option<OutboundMessage> {
-        let batch = if self.open_batch.hard_state.is_some() {
+        let batch_id = if self.open_batch.hard_state.is_some() {
             self.must_write = true;
             self.open_batch.id
         } else if let Some(in_flight) = &self.in_flight {
@@ -284,17 +284,17 @@ impl Gate {
             // The hard state is durable, so the message depends on no write.
             return self.pass_or_hold(outbound, None);
         };
-        self.held.push_back(HeldMessage { batch, outbound });
+        self.held.push_back(HeldMessage { batch: batch_id, outbound });
         None
     }
 
     /// Completes the open batch just before it is taken.
     ///
-    /// Adds the commit offsets of partition logs. `marks` has the current end of each changed log, and is returned in
+    /// Adds the commit offsets of partition logs. `end_offsets` has the current end of each changed log, and is returned in
     /// [`Released`] when the batch is durable.
-    pub(super) fn add_commit_offsets(&mut self, commit_offsets: Vec<Change>, marks: Marks) {
+    pub(super) fn add_commit_offsets(&mut self, commit_offsets: Vec<Change>, end_offsets: Marks) {
         self.open_batch.logs.extend(commit_offsets);
-        self.open_dependents.marks = marks;
+        self.open_dependents.marks = end_offsets;
     }
 
     /// Takes the open batch if it must be written and nothing is in flight.

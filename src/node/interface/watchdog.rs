@@ -159,8 +159,8 @@ impl Watchdog {
         self.unanswered_clock_requests = 0;
     }
 
-    pub(super) fn record_dial(&mut self, name: &PeerName) {
-        self.dialed_addresses.insert(name.clone());
+    pub(super) fn record_dial(&mut self, address: &PeerName) {
+        self.dialed_addresses.insert(address.clone());
     }
 
     pub(super) fn check_link(&mut self, name: &PeerName) {

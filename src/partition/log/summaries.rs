@@ -34,8 +34,8 @@ impl Summaries {
     }
 
     /// Adds a batch, unless a run contains it already.
-    pub(crate) fn add<T>(&mut self, partition: PartitionId, entry: &Entry<T>) {
-        self.add_with_watermark(partition, entry, UNKNOWN_HIGH_WATERMARK);
+    pub(crate) fn add<T>(&mut self, partition: PartitionId, batch: &Entry<T>) {
+        self.add_with_watermark(partition, batch, UNKNOWN_HIGH_WATERMARK);
     }
 
     /// Adds a batch like [`add`](Summaries::add), and forgets the old batches of its producer that are below `high_watermark`.
@@ -44,32 +44,32 @@ impl Summaries {
     pub(crate) fn add_with_watermark<T>(
         &mut self,
         partition: PartitionId,
-        entry: &Entry<T>,
+        batch: &Entry<T>,
         high_watermark: Offset,
     ) {
         // A tombstone log lists deleted batches. It has no high watermark, because only committed batches are deleted.
         let is_tombstone_log = partition.tombstones_of().is_some();
-        let committed_end = if is_tombstone_log { entry.end() } else { high_watermark };
+        let committed_end = if is_tombstone_log { batch.end() } else { high_watermark };
         let runs = self.0.entry(partition).or_default();
-        split_placeholder(runs, entry);
-        let next_position = runs.partition_point(|run| run.start < entry.end());
+        split_placeholder(runs, batch);
+        let next_position = runs.partition_point(|run| run.start < batch.end());
         let can_merge =
-            |previous_run: &Stored| !entry.is_placeholder() && to_placeholder(previous_run).is_none();
+            |previous_run: &Stored| !batch.is_placeholder() && to_placeholder(previous_run).is_none();
         let position = match runs[..next_position].last() {
             // The run contains the batch already.
-            Some(previous_run) if entry.first < previous_run.end => return,
+            Some(previous_run) if batch.first < previous_run.end => return,
             // The batch extends the run.
-            Some(previous_run) if entry.first == previous_run.end && can_merge(previous_run) => {
+            Some(previous_run) if batch.first == previous_run.end && can_merge(previous_run) => {
                 next_position - 1
             }
             // The batch begins a new run.
             Some(_) | None => {
-                runs.insert(next_position, Stored::new(partition, entry.first, UNKNOWN_HIGH_WATERMARK));
+                runs.insert(next_position, Stored::new(partition, batch.first, UNKNOWN_HIGH_WATERMARK));
                 next_position
             }
         };
-        runs[position].push(entry);
-        if let Some(producer_sequence) = entry.stamp {
+        runs[position].push(batch);
+        if let Some(producer_sequence) = batch.stamp {
             runs[position].producers.keep_recent(producer_sequence.producer, committed_end);
         }
     }
@@ -129,10 +129,10 @@ impl Summaries {
 }
 
 /// If a batch overlaps a placeholder, replaces the placeholder with its parts before and after the batch.
-fn split_placeholder<T>(runs: &mut Vec<Stored>, entry: &Entry<T>) {
-    let position = runs.partition_point(|run| run.end <= entry.first);
+fn split_placeholder<T>(runs: &mut Vec<Stored>, batch: &Entry<T>) {
+    let position = runs.partition_point(|run| run.end <= batch.first);
     let Some(run) = runs.get(position) else { return };
-    if run.start >= entry.end() {
+    if run.start >= batch.end() {
         return;
     }
     let Some(placeholder) = to_placeholder(run) else { return };
@@ -142,7 +142,7 @@ fn split_placeholder<T>(runs: &mut Vec<Stored>, entry: &Entry<T>) {
         new_run.push(&remainder);
         new_run
     };
-    runs.splice(position..=position, placeholder.remainders_around(entry).map(to_run));
+    runs.splice(position..=position, placeholder.remainders_around(batch).map(to_run));
 }
 
 /// Returns the run as a placeholder for lost records, or `None` if it has real batches.

@@ -126,7 +126,7 @@ impl RedbStorage {
     ///
     /// [`StorageError`] if it is in use, is damaged, belongs to another node, or has another format.
     pub fn open(path: &Path, owner: &Owner) -> Result<RedbStorage, StorageError> {
-        let place = path.display().to_string();
+        let store_name = path.display().to_string();
         if !path.exists() {
             Self::create(path, owner)?;
         }
@@ -134,16 +134,16 @@ impl RedbStorage {
         // `sync_name` the ancestors. `of_others` opens the directory without a lock.
         let folder = SystemFolder::of_others(path.parent().unwrap_or(Path::new(".")));
         folder.sync().and_then(|()| folder.sync_name()).map_err(|error| folder_error(&folder, &error))?;
-        Self::open_file(place, owner, path)
+        Self::open_file(store_name, owner, path)
     }
 
     #[expect(clippy::disallowed_types, reason = "this is the file of the store")]
-    fn open_file(place: String, owner: &Owner, path: &Path) -> Result<RedbStorage, StorageError> {
+    fn open_file(store_name: String, owner: &Owner, path: &Path) -> Result<RedbStorage, StorageError> {
         let file = std::fs::File::options().read(true).write(true).create(true).truncate(false).open(path);
         let backend = file.map_err(DatabaseError::from).and_then(FileBackend::new);
         match backend {
-            Ok(backend) => Self::open_backend(backend, &place, owner),
-            Err(error) => Err(StorageError::Open { place, reason: error.to_string() }),
+            Ok(backend) => Self::open_backend(backend, &store_name, owner),
+            Err(error) => Err(StorageError::Open { place: store_name, reason: error.to_string() }),
         }
     }
 
@@ -152,10 +152,12 @@ impl RedbStorage {
     /// redb can never open a file whose creation a crash has interrupted, so such a file must not appear at `path`.
     fn create(path: &Path, owner: &Owner) -> Result<(), StorageError> {
         let temporary_path = path.with_extension("new");
-        let place = temporary_path.display().to_string();
-        let open_temporary = || Self::open_file(place.clone(), owner, &temporary_path);
-        let io_failure =
-            |error: std::io::Error| StorageError::Failed { place: place.clone(), reason: error.to_string() };
+        let store_name = temporary_path.display().to_string();
+        let open_temporary = || Self::open_file(store_name.clone(), owner, &temporary_path);
+        let io_failure = |error: std::io::Error| StorageError::Failed {
+            place: store_name.clone(),
+            reason: error.to_string(),
+        };
         match open_temporary() {
             // The store is closed before its file is renamed.
             Ok(store) => drop(store),
@@ -170,32 +172,32 @@ impl RedbStorage {
         std::fs::rename(&temporary_path, path).map_err(io_failure)
     }
 
-    /// Opens the store on a custom storage backend. `place` names it in errors.
+    /// Opens the store on a custom storage backend. `store_name` names it in errors.
     ///
     /// # Errors
     ///
     /// The same as for [`RedbStorage::open`].
     pub fn open_backend(
         backend: impl StorageBackend,
-        place: &str,
+        store_name: &str,
         owner: &Owner,
     ) -> Result<RedbStorage, StorageError> {
-        let place = place.to_owned();
+        let store_name = store_name.to_owned();
         let mut builder = Database::builder();
         builder.set_cache_size(CACHE_BYTES);
         let open_database = || builder.create_with_backend(RewritingBackend::new(backend));
         let Ok(result) = catch_unwind(AssertUnwindSafe(open_database)) else {
-            return Err(panic_error(&place));
+            return Err(panic_error(&store_name));
         };
         let database = match result {
             Ok(database) => database,
-            Err(DatabaseError::DatabaseAlreadyOpen) => return Err(StorageError::InUse { place }),
+            Err(DatabaseError::DatabaseAlreadyOpen) => return Err(StorageError::InUse { place: store_name }),
             Err(DatabaseError::Storage(redb::StorageError::Corrupted(reason))) => {
-                return Err(damage_error(&place, "the file", &reason));
+                return Err(damage_error(&store_name, "the file", &reason));
             }
-            Err(error) => return Err(StorageError::Open { place, reason: error.to_string() }),
+            Err(error) => return Err(StorageError::Open { place: store_name, reason: error.to_string() }),
         };
-        let mut store = RedbStorage { database: PanicSafeDatabase(Some(database)), place };
+        let mut store = RedbStorage { database: PanicSafeDatabase(Some(database)), place: store_name };
         store.check_pages()?;
         store.catch_panic(|| store.initialize_or_check_owner(owner))?;
         Ok(store)
@@ -206,17 +208,17 @@ impl RedbStorage {
     /// redb itself does so only after a crash. A damaged page can look like a table with fewer rows, which
     /// the checksums of the values would not reveal.
     fn check_pages(&mut self) -> Result<(), StorageError> {
-        let RedbStorage { database, place } = self;
+        let RedbStorage { database, place: store_name } = self;
         let Ok(result) = catch_unwind(AssertUnwindSafe(|| database.check_integrity())) else {
-            return Err(panic_error(place));
+            return Err(panic_error(store_name));
         };
         match result {
             Ok(is_intact) if is_intact => Ok(()),
-            Ok(_) => Err(damage_error(place, "the file", "the checksum of a page does not match")),
+            Ok(_) => Err(damage_error(store_name, "the file", "the checksum of a page does not match")),
             Err(DatabaseError::Storage(redb::StorageError::Io(error))) => {
-                Err(StorageError::Failed { place: place.clone(), reason: error.to_string() })
+                Err(StorageError::Failed { place: store_name.clone(), reason: error.to_string() })
             }
-            Err(error) => Err(damage_error(place, "the file", &error.to_string())),
+            Err(error) => Err(damage_error(store_name, "the file", &error.to_string())),
         }
     }
 
@@ -542,14 +544,14 @@ fn checksum(key: &[u8], body: &[u8]) -> u64 {
     hasher.digest()
 }
 
-/// Returns the error for a damaged `item` of the store whose path or name is `place`.
-fn damage_error(place: &str, item: &str, reason: &str) -> StorageError {
-    StorageError::Damaged { place: place.to_owned(), record: item.to_owned(), reason: reason.to_owned() }
+/// Returns the error for a damaged `item` of the store whose path or name is `store_name`.
+fn damage_error(store_name: &str, item: &str, reason: &str) -> StorageError {
+    StorageError::Damaged { place: store_name.to_owned(), record: item.to_owned(), reason: reason.to_owned() }
 }
 
 /// Returns the error for a panic of redb, which means that the file is damaged.
-fn panic_error(place: &str) -> StorageError {
-    damage_error(place, "the file", "its structure cannot be read")
+fn panic_error(store_name: &str) -> StorageError {
+    damage_error(store_name, "the file", "its structure cannot be read")
 }
 
 #[cfg(test)]

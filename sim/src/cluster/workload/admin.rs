@@ -126,21 +126,27 @@ fn assign_new_topic(
     metadata: &Metadata,
     name: &str,
     partition_count: u32,
-    replicas: u16,
+    replication_factor: u16,
 ) -> Option<Vec<Vec<NodeId>>> {
     let first_partition = 0;
-    planning::assign(metadata, name, (first_partition, partition_count), replicas).ok()
+    planning::assign(metadata, name, (first_partition, partition_count), replication_factor).ok()
 }
 
 /// Draws the command that creates a topic with this name.
 pub(super) fn create_random_topic(metadata: &Metadata, name: String, rng: &mut Stream) -> Option<Command> {
     let partition_count = u32::try_from(rng.between(1, 6)).expect("the count is small");
     let replica_count = metadata.nodes().count().min(random_replica_count(rng));
-    let replicas = u16::try_from(replica_count).expect("the count is small");
-    let assignments = assign_new_topic(metadata, &name, partition_count, replicas)?;
+    let replication_factor = u16::try_from(replica_count).expect("the count is small");
+    let assignments = assign_new_topic(metadata, &name, partition_count, replication_factor)?;
     let retention = random_retention(rng);
     let recovery = if rng.chance(1, 10) { Recovery::Unclean } else { Recovery::Manual };
-    let spec = TopicSpec { name, replicas, min_in_sync: replicas / 2 + 1, recovery, retention };
+    let spec = TopicSpec {
+        name,
+        replicas: replication_factor,
+        min_in_sync: replication_factor / 2 + 1,
+        recovery,
+        retention,
+    };
     Some(Command::CreateTopic { spec, assignments })
 }
 
@@ -151,11 +157,11 @@ pub fn create_large_topic(metadata: &Metadata, partition_count: u64) -> Option<C
     }
     let name = LARGE_TOPIC.to_owned();
     let partition_count = u32::try_from(partition_count).ok()?;
-    let replicas = 3;
-    let assignments = assign_new_topic(metadata, &name, partition_count, replicas)?;
+    let replication_factor = 3;
+    let assignments = assign_new_topic(metadata, &name, partition_count, replication_factor)?;
     let recovery = Recovery::Manual;
     let retention = Retention::default();
-    let spec = TopicSpec { name, replicas, min_in_sync: 2, recovery, retention };
+    let spec = TopicSpec { name, replicas: replication_factor, min_in_sync: 2, recovery, retention };
     Some(Command::CreateTopic { spec, assignments })
 }
 
@@ -189,9 +195,10 @@ fn add_partition(metadata: &Metadata, id: TopicId) -> Option<Command> {
         return None;
     }
     let name = &topic.spec.name;
-    let replicas = topic.spec.replicas;
+    let replication_factor = topic.spec.replicas;
     let added_count = 1;
-    let assignments = planning::assign(metadata, name, (partition_count, added_count), replicas).ok()?;
+    let assignments =
+        planning::assign(metadata, name, (partition_count, added_count), replication_factor).ok()?;
     Some(Command::AddPartitions { topic: id, from: partition_count, assignments })
 }
 

@@ -26,9 +26,9 @@ const BURST_DURATION: Duration = Duration::from_millis(2500);
 
 /// Writes for as long as the faults last. Afterwards, fills the disks, and checks that a deletion frees space.
 ///
-/// With `hides_growth`, the state machine does not declare that these writes need space.
-pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
-    let command = if hides_growth { ADD_LARGE_ROW_UNDECLARED } else { ADD_LARGE_ROW };
+/// With `is_growth_undeclared`, the state machine does not declare that these writes need space.
+pub(super) async fn fill_disks(actor: Actor, is_growth_undeclared: bool) {
+    let command = if is_growth_undeclared { ADD_LARGE_ROW_UNDECLARED } else { ADD_LARGE_ROW };
     let client = actor.open_client(Caller::Client);
     while actor.phase() == Phase::Faults {
         if write_hits_full_disk(&actor, &client, command).await {
@@ -109,12 +109,12 @@ async fn write_hits_full_disk(actor: &Actor, client: &Client, command: &[u8]) ->
 ///
 /// Returns whether the cluster has answered: an attempt was committed, or refused for lack of space.
 async fn delete_data(actor: &Actor, client: &Client) -> bool {
-    let mut is_refused = false;
+    let mut was_refused_for_space = false;
     loop {
         let deletion = async {
             let result = client.propose(own_command(DELETE_LARGE_ROWS)).await;
             if matches!(result, Err(ClientError::Rejected(Rejection::DiskFull))) {
-                is_refused = true;
+                was_refused_for_space = true;
             }
             result
         };
@@ -122,7 +122,7 @@ async fn delete_data(actor: &Actor, client: &Client) -> bool {
             return true;
         }
         if actor.is_work_over() {
-            return is_refused;
+            return was_refused_for_space;
         }
         actor.sleep_random_millis(100, 300).await;
     }

@@ -32,7 +32,7 @@ fn between(rng: &mut Stream, low: usize, high: usize) -> usize {
 /// partition heals.
 ///
 /// The name may also have IPv6 addresses, may list the other group only later, and may be one of several seed names.
-pub fn start_partitioned(seed: u64, trace: &mut u64) -> Option<String> {
+pub fn start_partitioned(seed: u64, trace_hash: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("start apart", 0);
     // The result is always 2. The draw stays, because the later draws of each seed depend on it.
     let group_count = between(&mut rng, 2, 3);
@@ -71,14 +71,14 @@ pub fn start_partitioned(seed: u64, trace: &mut u64) -> Option<String> {
         world.set_dns_record(slot, &dns_name, dns_record_for(0..member_count));
     }
     let time_to_merge = world.run_until_done(CHECK_INTERVAL, MERGE_TIMEOUT, agrees_on_membership);
-    *trace = world.trace();
+    *trace_hash = world.trace();
     time_to_merge.is_none().then(|| {
         format!("{group_count} groups of {group_size} behind one name did not merge within {MERGE_TIMEOUT:?}")
     })
 }
 
 /// Crashes more than half of the members at once. All survivors must declare them dead in time, and no other member.
-pub fn crash_majority(seed: u64, trace: &mut u64) -> Option<String> {
+pub fn crash_majority(seed: u64, trace_hash: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("vanish", 0);
     let member_count = between(&mut rng, 8, 40);
     let has_single_survivor = rng.chance(1, 2);
@@ -99,7 +99,7 @@ pub fn crash_majority(seed: u64, trace: &mut u64) -> Option<String> {
     let time_to_detect = world.run_until_done(CHECK_INTERVAL, timeout, |world| {
         world.running().all(|(_, swim)| swim.size() <= survivor_count)
     });
-    *trace = world.trace();
+    *trace_hash = world.trace();
     if let Some(death) = world.deaths(..survivor_count).next() {
         return Some(format!("{death:?}, but that member runs"));
     }
@@ -112,7 +112,7 @@ pub fn crash_majority(seed: u64, trace: &mut u64) -> Option<String> {
 ///
 /// If the isolation lasts less than two fifths of the maximum suspicion timeout, the member suspects only the peers that
 /// it has probed. If the isolation lasts less than the whole timeout, no other member may be declared dead.
-pub fn isolate_member(seed: u64, trace: &mut u64) -> Option<String> {
+pub fn isolate_member(seed: u64, trace_hash: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("cut off", 0);
     let member_count = between(&mut rng, 12, 30);
     // The result is always 1. The draw stays, because the later draws of each seed depend on it.
@@ -138,7 +138,7 @@ pub fn isolate_member(seed: u64, trace: &mut u64) -> Option<String> {
     }
     world.heal_partition();
     world.run_for(suspicion_timeout_max);
-    *trace = world.trace();
+    *trace_hash = world.trace();
     if let Some(death) = world.deaths(isolated_count..).next() {
         return Some(format!(
             "{death:?} after {isolated_count} of {member_count} were cut off for {isolation_time:?}"
@@ -154,7 +154,7 @@ pub fn isolate_member(seed: u64, trace: &mut u64) -> Option<String> {
 ///
 /// No member may read an empty or an older value after a newer one. All must have the last values soon, and without a
 /// restart no member may have to refute a claim.
-pub fn update_metadata(seed: u64, trace: &mut u64) -> Option<String> {
+pub fn update_metadata(seed: u64, trace_hash: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("update metadata", 0);
     let member_count = between(&mut rng, 10, 16);
     // With a long latency, an owner changes its metadata while answers are in flight.
@@ -187,7 +187,7 @@ pub fn update_metadata(seed: u64, trace: &mut u64) -> Option<String> {
         }
     }
     let time_to_spread = world.run_until_done(CHECK_INTERVAL, METADATA_TIMEOUT, has_all_metadata);
-    *trace = world.trace();
+    *trace_hash = world.trace();
     if !has_restarts && let Some((slot, _)) = world.running().find(|(_, swim)| swim.stats().refutations > 0) {
         return Some(format!("member {slot} was accused because it changed its metadata"));
     }

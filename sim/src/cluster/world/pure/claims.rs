@@ -49,12 +49,12 @@ struct QuestionId {
 }
 
 impl Claims {
-    /// Records the questions of a request. `leader_epoch` returns the epoch in which this process leads a partition.
+    /// Records the questions of a request. `epoch_if_leader` returns the epoch in which this process leads a partition.
     pub(super) fn record_request(
         &mut self,
         request_id: RequestId,
         request: &Request,
-        leader_epoch: impl Fn(PartitionId) -> Option<LeaderEpoch>,
+        epoch_if_leader: impl Fn(PartitionId) -> Option<LeaderEpoch>,
     ) {
         if !request.is_of_records() {
             return;
@@ -63,7 +63,7 @@ impl Claims {
         self.sessions.insert(request_id, session);
         for (tag, partition, question) in questions(request) {
             let is_single_question = matches!(request, Request::Ask { .. });
-            let request_epoch = if is_single_question { None } else { leader_epoch(partition) };
+            let request_epoch = if is_single_question { None } else { epoch_if_leader(partition) };
             if let Some(claim) = Claim::for_question(&question, request_epoch) {
                 self.pending.insert(QuestionId { session, tag }, PendingClaim { partition, claim });
             }

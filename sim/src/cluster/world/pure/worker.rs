@@ -203,9 +203,9 @@ impl<A: Application> World<A> {
                 // After the faults, the worker does not use a session that may end while it waits.
                 let session_state = worker.session.and_then(|session| client.machine.session(session));
                 let session_expiry = session_state.and_then(|session_state| session_state.time().until());
-                let outlasts_call =
+                let has_enough_time_left =
                     session_expiry.is_some_and(|expiry| client_now + SESSION_TIME_LEFT_MIN < expiry);
-                let may_reuse_session = outlasts_call || is_fault_phase;
+                let may_reuse_session = has_enough_time_left || is_fault_phase;
                 worker.prepare_command_request(may_reuse_session, is_fault_phase)
             }
         };

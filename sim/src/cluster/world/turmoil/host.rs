@@ -97,11 +97,11 @@ pub(super) async fn run_node(
 /// Returns the configuration with which a node starts at this time.
 fn config_of(shared: &Shared, host: u64) -> Config {
     let roster = lock(&shared.roster);
-    let names = *lock(&shared.site.network.names);
+    let dns = *lock(&shared.site.network.names);
     let feature_level = roster.feature_level(host, sim_millis());
     lock(&shared.site.checkers).record_feature_level(roster.id(host), feature_level);
     let gossip_address = SocketAddr::new(turmoil::lookup(host_name(host)), GOSSIP_PORT);
-    let mut config = roster.config(host, feature_level, names, gossip_address);
+    let mut config = roster.config(host, feature_level, dns, gossip_address);
     // A node listens for an existing cluster before it bootstraps one. Reconnecting takes longer here than in the pure
     // world.
     config.limits.founding_delay = LISTENING_TIME;
@@ -112,24 +112,25 @@ fn config_of(shared: &Shared, host: u64) -> Config {
 
 /// Runs one process, and returns why it has ended: as `Err` if it did not start, and otherwise as `Ok`.
 async fn run_process(shared: Shared, host: u64, installation: Installation) -> Result<Exit, Exit> {
-    let Installation { hardware, certificate_number, stop_signal, embedder_history } = installation;
+    let Installation { hardware, certificate_number, stop_signal: stop_signal_slot, embedder_history } =
+        installation;
     let node_id = lock(&shared.roster).id(host);
     *lock(&hardware.start_count) += 1;
     let process_number = *lock(&hardware.start_count);
-    let durable =
+    let durable_state =
         shared.site.open_disk(host, node_id, &hardware).map_err(|error| Exit::Refused(error.to_string()))?;
     if process_number > 1 {
         lock(&shared.site.counts).restarts += 1;
     }
     let seed = shared.site.seed.child("node", process_key(host, process_number));
     let config = config_of(&shared, host);
-    let parts = shared.site.bind_node_parts(host, &hardware, &config, durable, seed);
+    let parts = shared.site.bind_node_parts(host, &hardware, &config, durable_state, seed);
     let mut parts = parts.map_err(|error| Exit::Failed(error.to_string()))?;
     parts.storage.choose_runtime(&hardware.pause_gate);
-    let holder =
+    let certificate_holder =
         Holder { principal: Caller::Node(config.id).into(), certificate: *lock(&certificate_number) };
     let enrolled_credentials = lock(&shared.enrolled_credentials).get(&config.id).cloned();
-    let credentials = enrolled_credentials.unwrap_or_else(|| shared.renewals.credentials(holder));
+    let credentials = enrolled_credentials.unwrap_or_else(|| shared.renewals.credentials(certificate_holder));
     let bind_address = SocketAddr::new(turmoil::lookup(host_name(host)), PORT);
     let mut builder = NodeBuilder::new(config, bind_address, PathBuf::new(), credentials);
     if shared.site.shape.has_noisy_neighbor {
@@ -139,16 +140,16 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     let state_machine = open_state_machine(&shared, &hardware, host, app_release)?;
     let probe = Probe::new(host, node_id, shared.site.clone(), shared.app.clone());
     let observers = (probe, Recorder::new(node_id, shared.clone()));
-    let sockets = shared.site.client_sockets(host, &hardware, seed);
+    let open_client_socket = shared.site.client_sockets(host, &hardware, seed);
     let operator_credentials = shared.renewals.credentials(Caller::Operator);
     let pause_gate = hardware.pause_gate.clone();
-    let spawn = move |driver| tokio::spawn(pause_gate.wrap(driver));
+    let spawn_driver = move |driver| tokio::spawn(pause_gate.wrap(driver));
     let node = RaftNode::start_simulated(
         builder,
         with_boxed_disk(parts),
-        sockets,
+        open_client_socket,
         operator_credentials,
-        spawn,
+        spawn_driver,
         state_machine,
         observers,
     );
@@ -162,10 +163,10 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     }
     let watch_channels = node.watched();
     // The installation gets only a weak reference, so the world can tell whether the process still runs.
-    let stop = Arc::new(Notify::new());
-    *lock(&stop_signal) = Arc::downgrade(&stop);
+    let stop_signal = Arc::new(Notify::new());
+    *lock(&stop_signal_slot) = Arc::downgrade(&stop_signal);
     let certificate_renewal =
-        shared.renewals.keep_renewing(holder, node.certificate_reloader().clone(), seed);
+        shared.renewals.keep_renewing(certificate_holder, node.certificate_reloader().clone(), seed);
     // An embedder is an application in the process of the node. It needs the key-value store, which the application has if
     // it `coordinates`.
     let has_embedder = shared.site.shape.has_embedder && shared.app.coordinates();
@@ -175,7 +176,7 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     // Unless the run tests graceful procedures, some owners drop their node instead of shutting it down.
     let should_drop_node =
         shared.site.shape.trial != Some(Trial::Graceful) && seed.stream("shutdown", 0).chance(1, 4);
-    let result = serve(node, embedder, &stop, certificate_renewal, should_drop_node).await;
+    let result = serve(node, embedder, &stop_signal, certificate_renewal, should_drop_node).await;
     check_stopped(&shared.site.checkers, host, watch_channels).await;
     Ok(match result {
         Some(Ok(())) => Exit::ShutDown,
@@ -225,14 +226,14 @@ fn open_state_machine(
     app_release: u16,
 ) -> Result<Recorded<<DefaultApp as Application>::Machine>, Exit> {
     let database = &mut lock(&hardware.disk).database;
-    let opened = database.open(&shared.app, app_release);
+    let open_result = database.open(&shared.app, app_release);
     let node_id = lock(&shared.roster).id(host);
     let mut checkers = lock(&shared.site.checkers);
     // The simulated operator has deleted the database if it was of another cluster.
-    if opened.is_err() && database.image().is_empty() {
+    if open_result.is_err() && database.image().is_empty() {
         checkers.on_database_replaced(node_id);
     }
-    let state_machine = match opened {
+    let state_machine = match open_result {
         Ok(state_machine) => state_machine,
         // A fault of the disk explains the error.
         Err(error) if database.may_fail => return Err(Exit::Failed(error)),
