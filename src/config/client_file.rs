@@ -1,5 +1,6 @@
 //! One file with all that a client needs to connect.
 
+use core::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use super::file::RENEWAL_INTERVAL;
@@ -43,7 +44,7 @@ impl ClientFile {
         ClientFile { addresses, credentials, lineage: None }
     }
 
-    /// Returns whether a file is readable and has PEM sections, unlike the configuration file of a node.
+    /// Returns whether `path` looks like a client file: it is readable and has PEM sections, unlike a node's configuration.
     #[must_use]
     pub fn is_at(path: &Path) -> bool {
         // A file that has lost its line breaks counts, too, so that its error is about PEM and not about YAML.
@@ -71,18 +72,15 @@ impl ClientFile {
                 );
             }
             if let Some(text) = lineage_text {
-                lineage =
-                    Some(text.parse().map_err(|error| {
-                        unreadable_file_error(path, format!("line {line_number}: {error}"))
-                    })?);
+                lineage = Some(text.parse().map_err(|error| line_error(path, line_number, error))?);
             }
             let Some(address_list) = address_list else { continue };
             for address_text in list_items(address_list) {
-                let line_error = |error| unreadable_file_error(path, format!("line {line_number}: {error}"));
-                // The item is validated in its original case. The error quotes it, and would not recognize and redact a
-                // private key in lower case.
-                address_text.parse::<PeerName>().map_err(line_error)?;
-                let address: PeerName = address_text.to_ascii_lowercase().parse().map_err(line_error)?;
+                let invalid_address = |error| line_error(path, line_number, error);
+                // Validate the text before it is lowercased. The error quotes the text, and redacts a private key only if the
+                // key has its original case.
+                address_text.parse::<PeerName>().map_err(invalid_address)?;
+                let address: PeerName = address_text.to_ascii_lowercase().parse().map_err(invalid_address)?;
                 if !addresses.contains(&address) {
                     addresses.push(address);
                 }
@@ -97,7 +95,7 @@ impl ClientFile {
         Ok(ClientFile { addresses, credentials, lineage })
     }
 
-    /// Writes the file. One that exists keeps its owner, its mode and its links. On Unix, only the owner can read a new one.
+    /// Writes the file. An existing file keeps its owner, mode and links. On Unix, only the owner can read a new file.
     ///
     /// # Errors
     ///
@@ -114,6 +112,10 @@ impl ClientFile {
         write_file(path, text.as_bytes(), Visibility::Owner)
             .map_err(|error| unwritable_file_error(path, &error))
     }
+}
+
+fn line_error(path: &Path, line_number: usize, error: impl Display) -> CredentialsError {
+    unreadable_file_error(path, format!("line {line_number}: {error}"))
 }
 
 /// Splits a list, which may have the brackets and quotes of YAML.

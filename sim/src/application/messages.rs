@@ -1,4 +1,4 @@
-//! Carries TCP segments, and the calls of a [`Resource`](super::Resource) with their answers, over the simulated network.
+//! Carries TCP segments, and the calls to a [`Resource`](super::Resource) with their answers, over the simulated network.
 //!
 //! A message that the network drops is sent again for a while, even after its sender has given up or has crashed. So it arrives
 //! at most once, but possibly much later, and after messages that were sent later. Times are in milliseconds.
@@ -24,7 +24,7 @@ use crate::kit::runtime::panics::catch_panic;
 const RETRANSMIT_INTERVAL_MS: u64 = 200;
 /// Longest interval, if the sender backs off.
 const RETRANSMIT_INTERVAL_MAX_MS: u64 = 3200;
-/// Longest time for which the call of a resource is sent again.
+/// Longest time for which a call to a resource is sent again.
 const CALL_RETRANSMIT_FOR_MAX_MS: u64 = 30_000;
 /// The length that every message is assumed to have, for the faults that depend on the length.
 const NOMINAL_MESSAGE_BYTES: usize = 100;
@@ -32,6 +32,7 @@ const NOMINAL_MESSAGE_BYTES: usize = 100;
 /// The messages in flight in one run.
 #[derive(Clone)]
 pub(super) struct Messages {
+    /// What all hosts share, including the faults of the network.
     site: Site,
     journal: Arc<Journal>,
     state: Arc<Mutex<State>>,
@@ -40,19 +41,20 @@ pub(super) struct Messages {
 struct State {
     /// The messages, by the time at which their next stage is due.
     queue: Queue<Message>,
+    /// Messages are numbered from 1, in the order in which they are sent.
     last_message_number: u64,
     /// By host: the value of `last_message_number` when a process of that host last ended.
     last_message_before_exit: SortedMap<u64, u64>,
     /// By host: the value of `last_message_number` at its latest [`flush`](Messages::flush).
     last_flushed_message: SortedMap<u64, u64>,
     is_backoff_enabled: bool,
-    /// Decides for how long the call of a resource is retransmitted.
+    /// Decides for how long a call to a resource is retransmitted.
     rng: Stream,
 }
 
 /// The route of a message, and its description.
 pub(super) struct Envelope {
-    /// The sender, identified by its lane in the timeline.
+    /// The sender. An actor, such as a host or the test, is identified by its [`Lane`]: its row in the timeline.
     pub(super) from: Lane,
     pub(super) to: Lane,
     /// Whether a process sends it, and not its operating system. Only then can a pause hold it back.
@@ -129,7 +131,7 @@ impl Messages {
         Messages { site, journal, state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Sends the call of a resource, or its answer.
+    /// Sends a call to a resource, or its answer.
     pub(super) fn send_call(&self, from: Lane, to: Lane, text: String, payload: Box<dyn Payload>) {
         let retransmit_for_ms = lock(&self.state).rng.below(CALL_RETRANSMIT_FOR_MAX_MS);
         self.send(Envelope { from, to, is_from_process: true, retransmit_for_ms, text }, payload);
@@ -278,10 +280,8 @@ impl Messages {
         );
         match outcome {
             NetworkOutcome::Delivered { delay: delay_micros, .. } => {
-                self.schedule(
-                    now + delay_micros.div_ceil(1000),
-                    Message { stage: Stage::InFlight, ..message },
-                );
+                let delay_ms = delay_micros.div_ceil(1000);
+                self.schedule(now + delay_ms, Message { stage: Stage::InFlight, ..message });
             }
             NetworkOutcome::Dropped(_) => self.retransmit(now, message),
         }
@@ -293,7 +293,7 @@ impl Messages {
             self.give_up(message);
             return;
         }
-        // Every second message backs off.
+        // Only the messages with an even number back off.
         let is_backing_off = lock(&self.state).is_backoff_enabled && message.id.number.is_multiple_of(2);
         let delay_ms = if is_backing_off { message.retransmit_interval_ms } else { RETRANSMIT_INTERVAL_MS };
         let next_interval_ms =
@@ -314,7 +314,7 @@ impl Messages {
         self.journal.step(id.to, || {
             self.journal.update_timeline(|timeline, at| timeline.add_arrival(at, id, arrival_text));
             if let Err(panic_message) = catch_panic(|| payload.arrive()) {
-                // The panic hook has reported this already, unless it was `resume_unwind`.
+                // The panic hook has failed the run already, unless the panic came from `resume_unwind`, which skips the hook.
                 let actor_name = self.journal.name_of(id.to);
                 self.journal.fail(Cause::UNLOCATED_PANIC, format!("{actor_name} panicked:\n{panic_message}"));
             }

@@ -1,4 +1,7 @@
 //! Advances the test, the faults and the hosts of one run, millisecond by millisecond.
+//!
+//! A *program* is the code that the test starts on a host. A [`Window`] is a fault with the times at which it begins and ends.
+//! A [`Lane`] identifies an actor, such as the test. Times are in milliseconds.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -108,14 +111,14 @@ impl Scheduler {
             }
             let journal = Arc::clone(&self.journal);
             journal.step(Lane::World, || self.apply_controls(now));
-            let has_fault = self.world.controls.borrow().has_fault();
+            let is_any_fault_active = self.world.controls.borrow().has_fault();
             for host in 1..=to_u64(self.supervisors.len()) {
                 let has_held_message = hosts_with_held_messages.contains(&host);
                 let is_paused = self.world.controls.borrow().schedule.is_paused(host, now, has_held_message);
                 if is_paused {
                     self.supervisor(host).step_paused();
                 } else {
-                    self.supervisor(host).step(now, has_fault);
+                    self.supervisor(host).step(now, is_any_fault_active);
                 }
                 if self.detect_failure() {
                     return;
@@ -147,7 +150,8 @@ impl Scheduler {
         drop(programs);
         drop(runtime_guard);
         self.test_process.end();
-        self.context.connections.end_process(TEST_HOST, CrashMode::Lost);
+        let power_loss = CrashMode::Lost;
+        self.context.connections.end_process(TEST_HOST, power_loss);
         self.context.messages.clear();
     }
 
@@ -170,14 +174,14 @@ impl Scheduler {
 
     /// Checks that the programs of a test that has ended have started, and counts the faults of the run.
     fn finish_test(&self) {
-        // One of the first `candidate_count` hosts must have started: one with a node, or any if the simulation has no nodes.
+        // A host with a node must have started, or any host if the simulation has no nodes. The hosts with a node come first.
         let node_count = self.context.site.shape.nodes;
-        let candidate_count = if node_count > 0 { node_count } else { self.context.host_count() };
+        let checked_host_count = if node_count > 0 { node_count } else { self.context.host_count() };
         let has_any_started =
-            self.supervisors.iter().take(to_usize(candidate_count)).any(Supervisor::has_started);
-        if candidate_count > 0 && !has_any_started {
+            self.supervisors.iter().take(to_usize(checked_host_count)).any(Supervisor::has_started);
+        if checked_host_count > 0 && !has_any_started {
             let has_program =
-                self.world.controls.borrow().programs.keys().any(|host| *host <= candidate_count);
+                self.world.controls.borrow().programs.keys().any(|host| *host <= checked_host_count);
             let advice = if has_program {
                 "Let time pass, for example with `World::random_faults(..).await`."
             } else {
@@ -271,7 +275,7 @@ impl Scheduler {
         }
         let context = Arc::clone(&self.context);
         let site = &context.site;
-        // The site applies network faults and slow syncs. The other kinds are applied below.
+        // This applies network faults and slow syncs. The other kinds are applied below.
         site.toggle_fault(now, window, is_start);
         self.journal.record_fault(window, is_start);
         if is_start && let Some(host) = crashed_host(fault) {

@@ -14,6 +14,10 @@
 //!
 //! The first batch holds the boot number, which counts the starts of the node. Until it is durable, no message leaves at all.
 //!
+//! A batch also carries changes of partition logs, and the *formation state*: the node's progress in bootstrapping or joining
+//! a cluster. [`WriteBatch`] calls these `logs` and `standing`. Its `snapshot` replaces the Raft log, and its `compact` is a
+//! snapshot that replaces only the entries it covers. The field `at` of an entry or a snapshot is its index and term.
+//!
 //! # Example
 //!
 //! In this example, a new node has a first message queued for its peer, but sends it only after its first write is
@@ -86,13 +90,16 @@ pub(super) struct Released {
     pub(super) marks: Marks,
 }
 
-/// What the node learns when one batch is durable, apart from the messages. The fields after `id` are those of [`Released`].
+/// What the node learns when one batch is durable, apart from the messages. It becomes part of [`Released`].
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 struct Dependents {
+    /// ID of the batch.
     id: WriteId,
+    /// Number of the last `Ready` that becomes durable with the batch.
     ready: Option<ReadyNumber>,
     has_formation_state: bool,
     has_snapshot: bool,
+    /// The end offset of each partition log that the batch changes.
     marks: Marks,
 }
 
@@ -167,8 +174,10 @@ impl Gate {
             self.log_end = last_entry.at;
         }
         self.open_batch.entries.extend(ready.entries);
-        // A `Ready` has a hard state only if that has changed.
-        self.open_batch.hard_state = ready.hard_state.or(self.open_batch.hard_state);
+        // A `Ready` includes the hard state only if it has changed.
+        if ready.hard_state.is_some() {
+            self.open_batch.hard_state = ready.hard_state;
+        }
         self.must_write |= ready.must_sync;
         if self.must_write {
             self.open_dependents.ready = Some(ready_number);
@@ -182,9 +191,7 @@ impl Gate {
         None
     }
 
-    /// Adds a node's initial progress in bootstrapping or joining to its first batch. No message depends on it.
-    ///
-    /// A [`WriteBatch`] calls this formation state `standing`.
+    /// Adds the initial formation state to the first batch. No message depends on it.
     pub(super) fn add_initial_formation_state(&mut self, formation_state: formation::FormationState) {
         self.open_batch.standing = Some(formation_state);
     }
@@ -282,7 +289,8 @@ impl Gate {
             in_flight.id
         } else {
             // The hard state is durable, so the message depends on no write.
-            return self.pass_or_hold(outbound, None);
+            let depends_on = None;
+            return self.pass_or_hold(outbound, depends_on);
         };
         self.held.push_back(HeldMessage { batch: batch_id, outbound });
         None

@@ -1,6 +1,9 @@
 //! Detects the violations of a driver's duties that a node can see. `docs/develop/custom-driver.md` numbers the duties.
 //!
 //! The node reports the first violation of each duty, and continues as well as it can.
+//!
+//! *Work* is what the node asks its driver to run: a *task*, which uses the store, or a background *job*. Each carries a
+//! [`Receipt`], which comes back with its result.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -45,7 +48,6 @@ impl Duty {
 /// A task or a job without a result.
 #[derive(Debug)]
 struct OutstandingWork {
-    /// Number of its receipt.
     number: u64,
     kind: WorkKind,
     /// Number of consecutive checks at which the driver was running no work of this kind.
@@ -63,11 +65,11 @@ pub(super) struct Watchdog {
     unanswered_clock_requests: u8,
     /// The set of requests that have no reply yet.
     pending_requests: SortedMap<RequestId, ()>,
-    /// Every address that the node has dialed. `HangUp` removes none, because the driver may have queued a link state before it.
+    /// Every address that the node has dialed. Hanging up removes none, because the driver may have queued a link state earlier.
     dialed_addresses: BTreeSet<PeerName>,
     /// The duties whose first violation has been reported.
     violated_duties: Vec<Duty>,
-    /// The reports that `poll` has not returned yet.
+    /// The reports that the node has not polled yet.
     violation_events: VecDeque<Event>,
 }
 
@@ -163,6 +165,7 @@ impl Watchdog {
         self.dialed_addresses.insert(address.clone());
     }
 
+    /// Checks that the node has dialed an address for which the driver reports a link state.
     pub(super) fn check_link(&mut self, name: &PeerName) {
         if !self.dialed_addresses.contains(name) {
             self.report_violation(
@@ -205,7 +208,8 @@ impl Watchdog {
     }
 }
 
-/// Queued tasks and jobs can keep the [`Issuer`] alive after the node has ended. Its saver must not keep the store locked.
+/// Queued tasks and jobs can keep the [`Issuer`] alive after the node has ended. The issuer holds the store's snapshot saver,
+/// which must not keep the store locked.
 impl Drop for Watchdog {
     fn drop(&mut self) {
         self.issuer.store_guard.release_saver();

@@ -3,8 +3,9 @@
 //! One function computes the decision, a [`Verdict`], for both the action and its explanation, so the two cannot differ.
 //!
 //! A *claimant* is a process that sends heartbeats under a node's ID, but is not the one that the metadata has registered.
-//! A [`Watch`] is what the controller remembers of a node. A `token` identifies a disk, and a `boot` one start of a
-//! process.
+//! A [`Watch`] is what the controller remembers of a node. A `token` identifies a disk, and a `boot` identifies one
+//! start of a process. A *fenced* node is in no ISR and leads no partition, as in Kafka. The `hint` of an observation is the
+//! state of the node in SWIM.
 //!
 //! There are two heartbeat timeouts. The short one, `fence_delay`, applies if there is other evidence that a process is gone. The
 //! long one, `silence_max`, applies otherwise.
@@ -27,6 +28,7 @@ const EXPLAINED_TOPICS_MAX: usize = 20;
 const SILENT_AFTER_HEARTBEATS: u32 = 2;
 
 impl Controller {
+    /// Decides whether a node is to be registered, fenced, unfenced or deregistered, or why nothing is to be done.
     pub(super) fn verdict(
         &self,
         now: Instant,
@@ -69,7 +71,8 @@ impl Controller {
         match record.state {
             NodeState::Fenced if !observation.is_member => {
                 let has_no_replicas = metadata.partitions_of(node).next().is_none();
-                // A node that has left the Raft group is deregistered once its replicas have moved.
+                // A node that has left the Raft group is deregistered (`Forget`) once its replicas have moved. Until then, it is
+                // only unavailable (`Away`).
                 if has_no_replicas { Verdict::Forget } else { Verdict::Away }
             }
             NodeState::Fenced => self.verdict_on_fenced(now, record, watch, swim_state),
@@ -169,9 +172,10 @@ impl Controller {
             // metadata, and would fail on a new variant of `FenceReason`.
             return Verdict::Fence(FenceReason::New);
         }
-        let is_silent = silence >= self.settings.beat_interval.saturating_mul(SILENT_AFTER_HEARTBEATS);
+        let has_missed_heartbeats =
+            silence >= self.settings.beat_interval.saturating_mul(SILENT_AFTER_HEARTBEATS);
         let time_until_fencing = timeout - silence;
-        if is_silent { Verdict::Silent(time_until_fencing) } else { Verdict::Well }
+        if has_missed_heartbeats { Verdict::Silent(time_until_fencing) } else { Verdict::Well }
     }
 
     /// Returns the time since the last heartbeat, or since this controller started if that is later.
@@ -210,6 +214,7 @@ impl Controller {
         let watch = self.watches.get(&node).unwrap_or(&empty_watch);
         let record = metadata.node(node);
         let observation = observe(node);
+        let fencing_half_life = self.settings.calm;
         let partitions = || metadata.partitions_of(node).filter_map(|id| metadata.partition(id));
         let mut topics: Vec<TopicId> = metadata.partitions_of(node).map(|id| id.topic).collect();
         topics.dedup();
@@ -222,10 +227,11 @@ impl Controller {
             heard: watch.last_heartbeat_at().map(|received_at| now.saturating_since(received_at)),
             hint: observation.hint,
             fenced_for: watch.fenced_for(now),
-            flaps: watch.recent_fencing_count(now, self.settings.calm),
+            flaps: watch.recent_fencing_count(now, fencing_half_life),
             hold: record.map_or(Duration::ZERO, |record| self.unfence_hold_for(now, record, watch)),
             replace_after: self.settings.replace_after,
             is_given_up: record.is_some() && self.should_evacuate(now, node, metadata, observe),
+            // Whether the circuit breaker for mass failures is open.
             is_braking: self.is_braking,
             replicas: partitions().count(),
             in_sync: partitions().filter(|partition| partition.in_sync.contains(&node)).count(),
@@ -244,12 +250,13 @@ impl Controller {
         let watch = self.watches.get(&node)?;
         if *verdict == Verdict::Register {
             let mut registration = watch.claimant.as_ref()?.heartbeat.registration.clone();
-            // This is a compare-and-set: the command names the node's current epoch, if it has one.
+            // This is a compare-and-set: `known` must be the node's current epoch, if it has one.
             registration.known = metadata.node(node).map(|record| record.epoch);
             return Some(Command::RegisterNode(registration));
         }
         let record = metadata.node(node)?;
         let epoch = record.epoch;
+        // A command with `seen` applies only if the record still has this version.
         let record_version = record.changed;
         match verdict {
             Verdict::Fence(reason) => {
@@ -278,8 +285,8 @@ impl Controller {
 
 /// Returns the verdict for an unregistered process. A registration that the metadata would reject is not proposed.
 fn registration_verdict(claimant: &HeartbeatSender, metadata: &Metadata) -> Verdict {
-    let supports_level = claimant.heartbeat.registration.features >= metadata.feature_level();
-    if supports_level { Verdict::Register } else { Verdict::Outdated }
+    let supported_level = claimant.heartbeat.registration.features;
+    if supported_level >= metadata.feature_level() { Verdict::Register } else { Verdict::Outdated }
 }
 
 /// Returns the state of the registered process in SWIM, or `None` if SWIM knows no process of the node, or another one.

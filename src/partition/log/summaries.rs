@@ -4,6 +4,9 @@
 //! consecutive batches, each with its own summary. The runs are merged when the log is complete.
 //!
 //! A placeholder for lost records has no payload. It is a run of its own, so that recovered records can replace it.
+//!
+//! A summary is a [`Stored`]: the offsets of a log or a run, with indexes of its leader epochs, its producers, and its sizes and
+//! timestamps (`chunks`). An [`Entry`] is a batch, and a [`What`] is an operation on a log.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +20,7 @@ use crate::base::time::WallSeconds;
 /// High watermark that marks no record as committed.
 const UNKNOWN_HIGH_WATERMARK: Offset = Offset::new(0);
 
-/// The runs of each log, by ascending offsets. The summary of a run is a [`Stored`], like that of a whole log.
+/// The runs of each log, by ascending offsets.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Summaries(SortedMap<PartitionId, Vec<Stored>>);
 
@@ -40,7 +43,7 @@ impl Summaries {
 
     /// Adds a batch like [`add`](Summaries::add), and forgets the old batches of its producer that are below `high_watermark`.
     ///
-    /// The caller supplies the high watermark because a run knows only those that were set after it began.
+    /// The caller supplies the high watermark because a run misses the commits from before it began.
     pub(crate) fn add_with_watermark<T>(
         &mut self,
         partition: PartitionId,
@@ -53,6 +56,7 @@ impl Summaries {
         let runs = self.0.entry(partition).or_default();
         split_placeholder(runs, batch);
         let next_position = runs.partition_point(|run| run.start < batch.end());
+        // Neither a new nor an existing placeholder may share its run.
         let can_merge =
             |previous_run: &Stored| !batch.is_placeholder() && to_placeholder(previous_run).is_none();
         let position = match runs[..next_position].last() {
@@ -79,6 +83,7 @@ impl Summaries {
         let Some(runs) = self.0.get_mut(&partition) else { return };
         match *operation {
             What::Append(_) => {}
+            // A restart discards all batches, and begins an empty log at a new offset.
             What::Restart(_) | What::Remove => {
                 self.0.remove(&partition);
             }
@@ -148,7 +153,7 @@ fn split_placeholder<T>(runs: &mut Vec<Stored>, batch: &Entry<T>) {
 /// Returns the run as a placeholder for lost records, or `None` if it has real batches.
 fn to_placeholder(run: &Stored) -> Option<Entry<()>> {
     let has_payload = run.chunks.bytes() > 0;
-    // The last timestamp keeps its default until a batch has a known time, which a placeholder does not.
+    // The last timestamp keeps its default until a batch with a known time is added. The time of a placeholder is unknown.
     let has_timestamp = run.chunks.last_timestamp() != WallSeconds::default();
     if has_payload || has_timestamp {
         return None;

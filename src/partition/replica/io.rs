@@ -14,7 +14,7 @@ use crate::partition::metadata::Alteration;
 pub struct Batch {
     /// Offset of the first record.
     pub first: Offset,
-    /// Epoch of the leader that wrote them.
+    /// Epoch of the leader that wrote the records.
     pub epoch: LeaderEpoch,
     /// Number of records, at least 1.
     pub count: u32,
@@ -51,7 +51,8 @@ impl Batch {
 /// The request also reports the follower's progress: all records before `at` are durable on the follower.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub struct Fetch {
-    /// Session of the follower: the node epoch of its process. Records that it reported in an earlier session may have been lost.
+    /// Node epoch of the follower's process, like Kafka's broker epoch. Records that it reported in an earlier node epoch may have
+    /// been lost.
     pub session: NodeEpoch,
     /// Leader epoch that the follower knows.
     pub leader_epoch: LeaderEpoch,
@@ -59,7 +60,7 @@ pub struct Fetch {
     pub at: Offset,
     /// Leader epoch of the follower's last record, if it has one.
     pub last_epoch: Option<LeaderEpoch>,
-    /// The follower's `(high_watermark, log_start)`, of which the log start is the durable one. If either is behind the leader's,
+    /// The follower's high watermark and the durable start of its log, in this order. If either is behind the leader's,
     /// the leader can respond even without new records (KIP-1166).
     pub knows: (Offset, Offset),
 }
@@ -87,7 +88,7 @@ pub struct Fetched {
 /// The result of a fetch.
 #[derive(Clone, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub enum Answer {
-    /// The follower's log is a prefix of the leader's. The response carries the next records, if there are any.
+    /// The follower's log is a prefix of the leader's. The next records, if there are any, are sent beside this answer.
     Matches {
         /// High watermark of the leader.
         high_watermark: Offset,

@@ -94,7 +94,7 @@ impl Lifecycle {
         }
     }
 
-    /// Refuses new writes, and waits for the pending ones. Each step that times out just leads to the next.
+    /// Refuses new writes, and waits for the held leases and the pending writes. After a timeout, the shutdown continues.
     pub(super) async fn drain(&self) {
         let began_at = Instant::now();
         self.advance_to(Stage::Draining);

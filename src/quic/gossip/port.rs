@@ -111,6 +111,7 @@ impl AsyncUdpSocket for SocketProxy {
     }
 
     fn may_fragment(&self) -> bool {
+        // A closed port sends nothing that could be fragmented.
         self.with_open_socket(|open_socket| open_socket.socket.may_fragment()).unwrap_or(false)
     }
 }

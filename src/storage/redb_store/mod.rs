@@ -130,9 +130,10 @@ impl RedbStorage {
         if !path.exists() {
             Self::create(path, owner)?;
         }
-        // The process that created the file may have crashed before its path was durable. So this syncs its directory, and with
-        // `sync_name` the ancestors. `of_others` opens the directory without a lock.
+        // `of_others` opens the parent directory without locking it.
         let folder = SystemFolder::of_others(path.parent().unwrap_or(Path::new(".")));
+        // The process that created the file may have crashed before its path was durable. `sync` covers the directory, and
+        // `sync_name` its ancestors.
         folder.sync().and_then(|()| folder.sync_name()).map_err(|error| folder_error(&folder, &error))?;
         Self::open_file(store_name, owner, path)
     }
@@ -213,8 +214,9 @@ impl RedbStorage {
             return Err(panic_error(store_name));
         };
         match result {
-            Ok(is_intact) if is_intact => Ok(()),
-            Ok(_) => Err(damage_error(store_name, "the file", "the checksum of a page does not match")),
+            // The value is whether all pages were intact.
+            Ok(true) => Ok(()),
+            Ok(false) => Err(damage_error(store_name, "the file", "the checksum of a page does not match")),
             Err(DatabaseError::Storage(redb::StorageError::Io(error))) => {
                 Err(StorageError::Failed { place: store_name.clone(), reason: error.to_string() })
             }
@@ -301,6 +303,7 @@ impl RedbStorage {
         transaction.commit().map_err(|error| self.storage_error(error))
     }
 
+    /// Writes the boot number, the progress in bootstrapping or joining (`standing`), the snapshots and the hard state of a batch.
     fn write_meta(&self, transaction: &WriteTransaction, batch: &WriteBatch) -> Result<(), StorageError> {
         let WriteBatch {
             boot,
@@ -335,6 +338,7 @@ impl RedbStorage {
         Ok(())
     }
 
+    /// Removes the entries of the Raft log that a batch replaces, and appends its new ones.
     fn write_entries(&self, transaction: &WriteTransaction, batch: &WriteBatch) -> Result<(), StorageError> {
         let WriteBatch { snapshot: installed_snapshot, compact: compaction_snapshot, entries, .. } = batch;
         if installed_snapshot.is_none() && compaction_snapshot.is_none() && entries.is_empty() {
@@ -361,7 +365,7 @@ impl RedbStorage {
         Ok(())
     }
 
-    /// Makes a snapshot the current one. Also stores its state if it is unsaved, like a new cluster's first snapshot.
+    /// Makes a snapshot the current one. Also stores its state if `save_snapshot` has not, as in a new cluster.
     fn set_current_snapshot(
         &self,
         meta: &mut redb::Table<'_, &'static str, &'static [u8]>,
@@ -480,7 +484,7 @@ impl RedbStorage {
         key: &[u8],
         encoded: &[u8],
     ) -> Result<T, StorageError> {
-        let Some((stored_checksum, body)) = encoded.split_first_chunk::<8>() else {
+        let Some((stored_checksum, body)) = encoded.split_first_chunk::<{ size_of::<u64>() }>() else {
             return Err(damage_error(&self.place, name, "it is shorter than its checksum"));
         };
         let stored_checksum = u64::from_le_bytes(*stored_checksum);
@@ -544,7 +548,7 @@ fn checksum(key: &[u8], body: &[u8]) -> u64 {
     hasher.digest()
 }
 
-/// Returns the error for a damaged `item` of the store whose path or name is `store_name`.
+/// Returns the error for a damaged `item` of a store.
 fn damage_error(store_name: &str, item: &str, reason: &str) -> StorageError {
     StorageError::Damaged { place: store_name.to_owned(), record: item.to_owned(), reason: reason.to_owned() }
 }

@@ -10,6 +10,16 @@
 //! A mutant is a text replacement, so production code needs no hooks. Its *witness* is a run that fails with it and passes
 //! without it, which also makes that run the regression test of the bug. After a change of timing, a witness may no longer
 //! trigger its bug. `--check` then fails, and `--renew` finds another witness.
+//!
+//! A *hunt* runs seeds until one fails. These flags of [`Arguments`] change the procedure:
+//!
+//! | Flag | Effect |
+//! |---|---|
+//! | `--check` | tries only the stored witnesses |
+//! | `--cost` | tries only new seeds, and prints the CPU time that they need |
+//! | `--prepare` | only writes the source tree with all mutants |
+//! | `--plans` | writes the scenario of each witness to a directory |
+//! | `--ablate` | shows which kinds of fault are needed to detect each mutant |
 
 mod arguments;
 mod joined;
@@ -71,7 +81,7 @@ pub fn run(arguments: &Arguments) -> Result<Status, String> {
 /// Calls `test` for each mutant, on all cores. Prints the failures, and returns their number.
 fn test_in_parallel(mutants: &[&Mutant], test: impl Fn(&Mutant) -> Result<(), String> + Sync) -> usize {
     let failure_count = Mutex::new(0);
-    // The indexes of the mutants take the place of seeds.
+    // `for_each_seed` serves as a thread pool: the indexes of the mutants take the place of seeds.
     for_each_seed(0..to_u64(mutants.len()), UNSHARDED, cpu_count(), |index| {
         let mutant = mutants[to_usize(index)];
         if let Err(error) = test(mutant) {
@@ -145,6 +155,7 @@ fn detect(
     stored_witness: Option<&Witness>,
     arguments: &Arguments,
 ) -> Result<HuntResult, String> {
+    // The default result has no failure and no seeds.
     let mut result = HuntResult::default();
     if !arguments.cost
         && let Some(witness) = stored_witness

@@ -2,6 +2,9 @@
 //!
 //! A command is based on the metadata of some node, which may be outdated. So some of the commands make sense and others do
 //! not, and the cluster must handle both.
+//!
+//! A command that changes a node is a compare-and-set: its field `seen` must equal `changed`, the version of the node's record.
+//! `rng.between(low, high)` excludes `high`.
 #![expect(deprecated, reason = "released programs use `Recovery::Balanced`")]
 
 use rivven_cluster::id::{NodeId, PartitionId, TopicId};
@@ -27,10 +30,13 @@ pub(super) const REPLICAS_MAX: usize = 3;
 const SAMPLED_NODES_MAX: usize = 8;
 /// Name of the topic with many partitions, in runs that have one.
 const LARGE_TOPIC: &str = "large";
+/// A retention time that is longer than a run.
+const LONG_RETENTION_SECONDS: u32 = 600;
 
 /// Draws the next command for a cluster with this metadata. Returns `None` if the drawn kind of command does not apply.
 pub fn draw_command(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
-    let sampled_partition = metadata.all_partitions().nth(random_index(metadata.partitions(), rng));
+    let partition_count = metadata.partitions();
+    let sampled_partition = metadata.all_partitions().nth(random_index(partition_count, rng));
     let sampled_topic = sampled_partition.map(|(id, _)| id.topic);
     // Each kind of command gets one or more of the 16 rolls. The destructive ones need a second draw.
     match rng.below(16) {
@@ -59,6 +65,7 @@ pub fn draw_command(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
         13 => unclean_election(metadata, rng),
         14 => change_settings(metadata, sampled_topic?, rng),
         15 => raise_feature_level(metadata),
+        // The second draw has decided against cancelling the plan.
         _ => None,
     }
 }
@@ -91,8 +98,7 @@ fn unclean_election(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
 fn change_weight(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
     let (node, node_record) = metadata.nodes().nth(below(rng, SAMPLED_NODES_MAX))?;
     let weight = u32::try_from(rng.between(1, 4)).expect("the weight is small");
-    let expected_version = node_record.changed;
-    Some(Command::SetShare { node, seen: expected_version, weight, rack: node_record.rack.clone() })
+    Some(Command::SetShare { node, seen: node_record.changed, weight, rack: node_record.rack.clone() })
 }
 
 /// Changes a random subset of the settings of a topic.
@@ -140,13 +146,8 @@ pub(super) fn create_random_topic(metadata: &Metadata, name: String, rng: &mut S
     let assignments = assign_new_topic(metadata, &name, partition_count, replication_factor)?;
     let retention = random_retention(rng);
     let recovery = if rng.chance(1, 10) { Recovery::Unclean } else { Recovery::Manual };
-    let spec = TopicSpec {
-        name,
-        replicas: replication_factor,
-        min_in_sync: replication_factor / 2 + 1,
-        recovery,
-        retention,
-    };
+    let majority = replication_factor / 2 + 1;
+    let spec = TopicSpec { name, replicas: replication_factor, min_in_sync: majority, recovery, retention };
     Some(Command::CreateTopic { spec, assignments })
 }
 
@@ -176,11 +177,12 @@ pub(super) fn create_unreplicated_topic(name: &str, assignments: Vec<Vec<NodeId>
 /// Draws a retention: a few records, a few seconds, longer than a run, or unlimited.
 fn random_retention(rng: &mut Stream) -> Retention {
     let bytes = rng.chance(1, 4).then(|| rng.between(0, 1000));
-    let may_outlast_run = rng.chance(1, 3);
+    // This is always drawn, but applies only if the time is not short.
+    let is_time_long = rng.chance(1, 3);
     let seconds = if rng.chance(1, 4) {
         Some(u32::try_from(rng.between(1, 21)).expect("the time is short"))
-    } else if may_outlast_run {
-        Some(600)
+    } else if is_time_long {
+        Some(LONG_RETENTION_SECONDS)
     } else {
         None
     };
@@ -199,6 +201,7 @@ fn add_partition(metadata: &Metadata, id: TopicId) -> Option<Command> {
     let added_count = 1;
     let assignments =
         planning::assign(metadata, name, (partition_count, added_count), replication_factor).ok()?;
+    // The cluster refuses the command unless the topic still has `from` partitions.
     Some(Command::AddPartitions { topic: id, from: partition_count, assignments })
 }
 

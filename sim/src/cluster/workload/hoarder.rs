@@ -1,6 +1,8 @@
 //! Hoarders: clients that overload a state machine on disk.
 //!
 //! They send bursts of commands, or fill the disks and then recover as the manual says: by deleting their data.
+//!
+//! *The work* is the part of a run in which clients start new calls. It lasts longer than the faults.
 
 use core::time::Duration;
 
@@ -17,7 +19,7 @@ use crate::cluster::observe::coverage::Mark;
 
 /// Number of hoarders in a run.
 pub(super) const HOARDER_COUNT: u64 = 6;
-/// Number of writes per hoarder that would overfill an empty disk.
+/// Maximum number of writes with which each hoarder fills the disks. Together, they are more than an empty disk holds.
 const FILL_WRITES_MAX: u32 = 60;
 /// Number of deletions, about a second apart, after which a healed cluster must have free space.
 const DELETION_ATTEMPTS_MAX: u32 = 8;
@@ -56,7 +58,8 @@ async fn check_deletion_frees_space(actor: &Actor, client: &Client, command: &[u
         if delete_data(actor, client).await {
             was_deletion_answered = true;
         }
-        // The nodes get at least a second to free the space, although `sleep_random_millis` ends with the work.
+        // The nodes get at least a second to free the space. The first sleep returns early once the work is over, and the second
+        // one then waits for the rest.
         let resumes_at = Instant::now() + Duration::from_secs(1);
         actor.sleep_random_millis(1000, 1200).await;
         if actor.is_work_over() {
@@ -76,7 +79,7 @@ async fn check_deletion_frees_space(actor: &Actor, client: &Client, command: &[u
 
 /// Waits for `delay_ms`, and then keeps commands in flight for [`BURST_DURATION`].
 pub(super) async fn send_burst(actor: Actor, delay_ms: u64) {
-    // The range has one value, because its end is exclusive.
+    // The end of the range is exclusive, so `delay_ms` is its only value.
     actor.sleep_random_millis(delay_ms, delay_ms + 1).await;
     let client = actor.open_client(Caller::Client);
     let ends_at = Instant::now() + BURST_DURATION;

@@ -1,6 +1,9 @@
 //! Scenarios in which many members start, fail or change at once, each checked against the guarantees in the manual.
 //!
-//! Each public function runs one seed, writes the hash of its events to `trace`, and returns the violation, if any.
+//! Each public function runs one seed, writes the hash of its events to `trace_hash`, and returns the violation, if any.
+//!
+//! A *slot* is the index of a member in the [`World`], which it keeps across restarts. A *seed name* or *seed member* is one
+//! through which members join, and has nothing to do with the random seed.
 
 use core::net::{Ipv6Addr, SocketAddr};
 use core::ops::Range;
@@ -82,8 +85,8 @@ pub fn crash_majority(seed: u64, trace_hash: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("vanish", 0);
     let member_count = between(&mut rng, 8, 40);
     let has_single_survivor = rng.chance(1, 2);
-    let survivor_count_end = if has_single_survivor { 2 } else { member_count / 2 };
-    let survivor_count = between(&mut rng, 1, survivor_count_end);
+    let survivor_count_max = if has_single_survivor { 1 } else { member_count / 2 - 1 };
+    let survivor_count = between(&mut rng, 1, survivor_count_max + 1);
     let is_lossy = rng.below(2) == 1;
     let drawn_loss_ppm = rng.below(50_000);
     let loss_ppm = if is_lossy { drawn_loss_ppm } else { 0 };
@@ -97,6 +100,7 @@ pub fn crash_majority(seed: u64, trace_hash: &mut u64) -> Option<String> {
     }
     let timeout = mass_failure_limit(member_count);
     let time_to_detect = world.run_until_done(CHECK_INTERVAL, timeout, |world| {
+        // `size` counts the members that a survivor considers live.
         world.running().all(|(_, swim)| swim.size() <= survivor_count)
     });
     *trace_hash = world.trace();
@@ -124,10 +128,12 @@ pub fn isolate_member(seed: u64, trace_hash: &mut u64) -> Option<String> {
     let suspicion_timeout_max = longest_suspicion_timeout(member_count);
     let percent_of_timeout = u32::try_from(rng.between(10, 90)).expect("a percentage");
     let isolation_time = suspicion_timeout_max * percent_of_timeout / 100;
+    // This partitions the first `isolated_count` slots from the others.
     world.split(isolated_count);
     world.run_for(isolation_time);
     let failed_probe_count: u64 =
         (0..isolated_count).filter_map(|slot| world.swim(slot)).map(|swim| swim.stats().probes_failed).sum();
+    // `member` is the slot of the reporter.
     let suspicion_count =
         world.reported_events.iter().filter(|report| report.member < isolated_count).count();
     let is_short = isolation_time < suspicion_timeout_max * 2 / 5;
@@ -153,7 +159,7 @@ pub fn isolate_member(seed: u64, trace_hash: &mut u64) -> Option<String> {
 /// Lets all members replace their metadata again and again, with short and long values, while others join and restart.
 ///
 /// No member may read an empty or an older value after a newer one. All must have the last values soon, and without a
-/// restart no member may have to refute a claim.
+/// restart no member may have to refute a suspicion or another stale record of itself.
 pub fn update_metadata(seed: u64, trace_hash: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("update metadata", 0);
     let member_count = between(&mut rng, 10, 16);
@@ -169,13 +175,16 @@ pub fn update_metadata(seed: u64, trace_hash: &mut u64) -> Option<String> {
             let metadata_length = *pick(&mut rng, &[1, METADATA_INLINE_MAX, METADATA_INLINE_MAX + 1, 200]);
             let metadata = vec![round; metadata_length];
             let is_seed_member = slot < SEED_MEMBER_COUNT;
-            let may_restart = has_restarts && !is_seed_member && round % 4 == 1;
+            let is_restart_round = round % 4 == 1;
+            let may_restart = has_restarts && !is_seed_member && is_restart_round;
             if may_restart && rng.chance(1, 8) {
                 world.restart_with_metadata(slot, metadata);
             } else {
-                world.send_input(slot, Input::Describe(metadata));
+                let replace_metadata = Input::Describe(metadata);
+                world.send_input(slot, replace_metadata);
             }
         }
+        // A new member joins in every fifth round.
         if round % 5 == 0 {
             world.join();
         }
@@ -200,6 +209,7 @@ pub fn update_metadata(seed: u64, trace_hash: &mut u64) -> Option<String> {
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 struct MetadataView {
     reader: usize,
+    /// Counts the starts of the reader, from 1.
     reader_boot_number: u32,
     owner: usize,
 }

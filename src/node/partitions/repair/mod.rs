@@ -17,8 +17,11 @@
 //!                    (one at a time)     └─► own disk, last: the error may have been transient
 //! ```
 //!
-//! A *round* tries each damaged range once. Ranges that no replica can supply wait for the next round, with an exponential backoff.
-//! The list of ranges is not durable: the next process finds them again.
+//! The *scrub* verifies the stored records in the background. Its steps and the replacement of batches are [`Upkeep`] tasks of
+//! the store, of which one runs at a time.
+//!
+//! An *attempt* asks the replicas for one range. A *round* tries each damaged range once. Ranges that no replica can supply wait
+//! for the next round, with an exponential backoff. The list of ranges is not durable: the next process finds them again.
 //!
 //! Releases before 0.1.3 refuse the request, which counts as an answer without batches.
 
@@ -73,7 +76,7 @@ pub(in crate::node) struct Repair {
     cursor: Option<(PartitionId, Offset)>,
     /// The last delay between two rounds, or zero after progress or new damage.
     backoff: Duration,
-    /// The search for the range that is being repaired.
+    /// The attempt that is under way.
     attempt: Option<Attempt>,
     /// Batches of another replica that wait until the store has completed its running task.
     fetched_batches: Option<(BatchSource, Vec<Batch>)>,
@@ -94,7 +97,7 @@ struct PendingRead {
     request: RepairRequest,
 }
 
-/// The search for a copy of one range.
+/// An attempt to get a copy of one range.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct Attempt {
     partition: PartitionId,
@@ -128,7 +131,7 @@ enum SourcePreference {
 }
 
 impl Repair {
-    /// Starts the scrub: at once if the store has found damage while it was opened.
+    /// Creates the state and schedules the scrub, at once if the store has found damage while it was opened.
     pub(in crate::node) fn start(logs: &Logs<()>, now: Instant) -> Repair {
         let mut scrub = Scrub::start(now);
         if logs.damage().is_some() {
@@ -157,7 +160,7 @@ impl Repair {
         self.running_task.is_some()
     }
 
-    /// Handles that the disk cannot read the record at an offset.
+    /// Handles a failed read of the record at an offset.
     pub(in crate::node) fn handle_damage(
         &mut self,
         cx: &mut Context,
@@ -223,14 +226,14 @@ impl Repair {
         Some(task)
     }
 
-    /// Asks the next node for the present range, or begins with the next range.
+    /// Asks the next node for the current range, or begins with the next range.
     fn request_next(&mut self, cx: &mut Context, replicas: &Replicas) {
         let has_untried_node = self.attempt.as_ref().is_some_and(|attempt| !attempt.untried_nodes.is_empty());
         if !has_untried_node {
             self.attempt = self.next_attempt(cx, replicas);
         }
         let Some(attempt) = &mut self.attempt else { return };
-        // Only a process that has registered with the controller has a session, which its node epoch identifies.
+        // `session` is the node epoch of this process, which it has only after it has registered with the controller.
         let Some(node_epoch) = replicas.session() else { return };
         let request = RepairRequest {
             session: node_epoch,
@@ -248,7 +251,7 @@ impl Repair {
         }
     }
 
-    /// Begins the search for the next damaged range. Returns `None` at the end of a round, or if this node no longer has the
+    /// Begins the attempt for the next damaged range. Returns `None` at the end of a round, or if this node no longer has the
     /// records of the range. `next_request_at` then says when to continue.
     fn next_attempt(&mut self, cx: &Context, replicas: &Replicas) -> Option<Attempt> {
         let Some((partition, offsets)) = self.damaged_ranges.iter_from(self.cursor).next() else {
@@ -325,9 +328,11 @@ impl Repair {
             return self.answer_request(cx, requester, request, Vec::new());
         }
         self.last_read_number += 1;
-        // A read returns the first batch even with a limit of zero.
-        let bytes_max =
-            cx.config.partitioning.as_ref().map_or(0, |partitioning| partitioning.replicas.answer_bytes);
+        let bytes_max = match &cx.config.partitioning {
+            Some(partitioning) => partitioning.replicas.answer_bytes,
+            // A read returns the first batch even with a limit of zero.
+            None => 0,
+        };
         self.reads_by_requester.insert(requester, PendingRead { number: self.last_read_number, request });
         let read = Read { partition, from: start, until: end, bytes: bytes_max };
         cx.outputs.push_back(Output::Read { id: Reader::Repair(self.last_read_number).into(), read });
@@ -386,12 +391,12 @@ impl Repair {
     ) {
         let partition = request.partition;
         let replica = replicas.replica(partition);
-        // Only a contiguous run of intact batches from this log is usable.
+        // Only a contiguous run of batches from this log, with valid checksums, is usable.
         let mut usable_count = 0;
         for (position, batch) in batches.iter().enumerate() {
             let is_in_log = replica.is_some_and(|replica| is_in_durable_log(batch, replica));
-            // A batch is sound if its checksum matches.
-            if !is_in_log || !records::is_sound(&batch.records) {
+            let is_intact_copy = is_in_log && records::is_sound(&batch.records);
+            if !is_intact_copy {
                 break;
             }
             let follows_gap = position > 0 && batches[position - 1].end() != batch.first;
@@ -418,8 +423,8 @@ impl Repair {
                 && attempt.offsets.start == request.offsets.start
         };
         // No request is scheduled while the batches of another node wait for the store.
-        let is_searching = self.next_request_at.is_some();
-        if is_searching && self.attempt.as_ref().is_some_and(is_awaited) {
+        let is_request_scheduled = self.next_request_at.is_some();
+        if is_request_scheduled && self.attempt.as_ref().is_some_and(is_awaited) {
             self.next_request_at = Some(cx.now);
         }
     }

@@ -3,6 +3,8 @@
 //! A request has one or more *questions*, each for one partition. It is either a single question (`Request::Ask`), or
 //! an *exchange*: a set of questions in a session of the client, where a tag identifies each one. A later reply in the
 //! same session may carry the answer.
+//!
+//! A [`Claim`] is the fact that the answer to a question will assert, and that the checkers then verify.
 
 use rivven_cluster::id::{LeaderEpoch, PartitionId, RequestId};
 use rivven_cluster::node::{Reply, Request};
@@ -18,9 +20,12 @@ use crate::cluster::observe::questions::{answers, questions};
 enum Claim {
     /// The batch with this producer ID and sequence number is committed.
     Committed(Stamp),
-    /// These are the records that `consume` asks for. `request_epoch` is the epoch in which the node led when the request
-    /// arrived, or `None` if it did not lead or the request was no exchange.
-    Records { consume: Consume, request_epoch: Option<LeaderEpoch> },
+    /// The answer has the records that `consume` asks for.
+    Records {
+        consume: Consume,
+        /// Epoch in which the node led the partition when the request arrived. `None` if it did not lead, or for a single question.
+        request_epoch: Option<LeaderEpoch>,
+    },
     /// The partition ends at the high watermark in the answer. `request_epoch` is as for `Records`.
     End { request_epoch: Option<LeaderEpoch> },
     /// The records before the start offset in the answer are deleted.
@@ -56,10 +61,14 @@ impl Claims {
         request: &Request,
         epoch_if_leader: impl Fn(PartitionId) -> Option<LeaderEpoch>,
     ) {
-        if !request.is_of_records() {
+        let is_partition_request = request.is_of_records();
+        if !is_partition_request {
             return;
         }
-        let session = request.exchange().map_or(request_id.value(), |exchange| exchange.session);
+        let session = match request.exchange() {
+            Some(exchange) => exchange.session,
+            None => request_id.value(),
+        };
         self.sessions.insert(request_id, session);
         for (tag, partition, question) in questions(request) {
             let is_single_question = matches!(request, Request::Ask { .. });
@@ -91,15 +100,15 @@ impl Claims {
 impl Claim {
     /// Returns what the answer to a question will claim, if anything.
     fn for_question(question: &Question, request_epoch: Option<LeaderEpoch>) -> Option<Claim> {
-        // An epoch lookup, a dry run of a produce request and a search by timestamp claim nothing.
+        // An epoch lookup, a dry run of a produce request (`Admits`) and a search by timestamp claim nothing.
         if matches!(question, Question::Epoch(_) | Question::Admits(..) | Question::Search(_)) {
             return None;
         }
         if matches!(question, Question::Delete(_)) {
             return Some(Claim::Deleted);
         }
-        // Each other question is a variation of a plain produce, consume or offsets request. A produce request claims
-        // something only with `Acks::All` and a stamp, by which the checkers find its batch.
+        // Each other question is a variation of a produce, consume or offsets request, which `plain` returns. A produce request
+        // claims something only with `Acks::All` and a stamp: the producer ID and sequence number that identify its batch.
         match question.plain() {
             PartitionRequest::Produce(Produce { acks: Acks::All, stamp, .. }) => stamp.map(Claim::Committed),
             PartitionRequest::Consume(consume) => Some(Claim::Records { consume, request_epoch }),
@@ -111,16 +120,16 @@ impl Claim {
     /// Returns what a client learns about a partition from `answer`, if anything.
     fn into_response(self, partition: PartitionId, answer: Answer) -> Option<ClientResponse> {
         match (self, answer) {
-            (Claim::Committed(stamp), Answer::Produced { first: Some(first) }) => {
-                Some(ClientResponse::Acknowledged { partition, first, stamp })
+            (Claim::Committed(stamp), Answer::Produced { first: Some(first_offset) }) => {
+                Some(ClientResponse::Acknowledged { partition, first: first_offset, stamp })
             }
             (Claim::Records { consume, .. }, Answer::Consumed { batches, .. }) if !batches.is_empty() => {
                 Some(ClientResponse::Read { partition, from: consume.from, batches })
             }
             (Claim::Records { consume, request_epoch }, Answer::Consumed { high_watermark: end, .. }) => {
                 // An empty answer shows the end only if it comes from the leader, because a follower may lag.
-                let is_from_leader = !consume.from_anybody;
-                let shows_end = is_from_leader && consume.from >= end;
+                let may_be_from_follower = consume.from_anybody;
+                let shows_end = !may_be_from_follower && consume.from >= end;
                 shows_end.then_some(ClientResponse::End { partition, end, request_epoch })
             }
             (Claim::End { request_epoch }, Answer::Offsets { high_watermark: end, .. }) => {

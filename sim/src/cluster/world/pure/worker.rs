@@ -1,10 +1,11 @@
 //! Workers of the pure world that send the calls of the application, one after the other.
 //!
-//! Every other worker sends its commands in a session. Some sessions expire while it waits for a leader, or between two
+//! Half of the workers send their commands in a session. Some sessions expire while a worker waits for a leader, or between two
 //! attempts of one command. Without a session, a command whose answer is lost has an unknown outcome.
 //!
 //! A *call* is a command or a query. Its [`Ticket`] consists of the number of the client and the number of the call
-//! (`operation`). Times of type `u64` are in nanoseconds, except for those of the shape, which are in milliseconds.
+//! (`operation`). Times of type `u64` are in nanoseconds, except in the *shape* (the parameters of the run), where they are in
+//! milliseconds. `client_now` is the time as the client library sees it.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -39,6 +40,9 @@ const CANCEL_ONE_IN: u64 = 50;
 const SHORT_TIMEOUT_MILLIS: Range<u64> = 5..200;
 /// Range of the time from the start of a call until it is cancelled.
 const CANCEL_DELAY_MILLIS: Range<u64> = 1..300;
+
+/// Divides the think time of the workers that pause only briefly between their calls.
+const SHORT_THINK_TIME_DIVISOR: u64 = 4;
 
 /// Set in the ID of a request that opens or renews a session.
 const OPENS_SESSION_BIT: u64 = 1;
@@ -179,6 +183,7 @@ impl<A: Application> World<A> {
             // The usual timeout of a call.
             shape.patience
         };
+        // The application draws the call. `memory` is what it remembers of this worker's earlier calls.
         let call = self.app.call(&mut worker.memory, worker.ticket, &mut worker.rng);
         self.history.call(worker.ticket, call.clone(), now);
         let cancels_at = if is_fault_phase && worker.rng.chance(1, CANCEL_ONE_IN) {
@@ -202,9 +207,9 @@ impl<A: Application> World<A> {
             Call::Command(_) => {
                 // After the faults, the worker does not use a session that may end while it waits.
                 let session_state = worker.session.and_then(|session| client.machine.session(session));
-                let session_expiry = session_state.and_then(|session_state| session_state.time().until());
+                let alive_until = session_state.and_then(|session_state| session_state.time().until());
                 let has_enough_time_left =
-                    session_expiry.is_some_and(|expiry| client_now + SESSION_TIME_LEFT_MIN < expiry);
+                    alive_until.is_some_and(|alive_until| client_now + SESSION_TIME_LEFT_MIN < alive_until);
                 let may_reuse_session = has_enough_time_left || is_fault_phase;
                 worker.prepare_command_request(may_reuse_session, is_fault_phase)
             }
@@ -233,7 +238,7 @@ impl<A: Application> World<A> {
                 if let Reply::Opened { session } = reply {
                     worker.session = Some(session);
                 }
-                // The command follows at once in this session. As if the faults were over, no further renewal is drawn.
+                // The command follows at once in this session. Passing `false` for the fault phase rules out another renewal.
                 let may_reuse_session = true;
                 let is_fault_phase = false;
                 let input = worker.prepare_command_request(may_reuse_session, is_fault_phase);
@@ -265,7 +270,7 @@ impl<A: Application> World<A> {
         let Some(PendingCall { call, .. }) = worker.pending_call.take() else { return };
         let ticket = worker.ticket;
         if let Outcome::Done { answer, .. } = &outcome {
-            // The application may choose later calls by this answer.
+            // Pass the answer to the application, which may base later calls on it.
             self.app.told(&mut worker.memory, &call, answer);
         }
         let record =
@@ -273,15 +278,16 @@ impl<A: Application> World<A> {
         self.trace.record(now, &record);
         let (mut think_millis_min, mut think_millis_max) = self.scenario.shape.think;
         if worker.has_short_think_time() {
-            think_millis_min /= 4;
+            think_millis_min /= SHORT_THINK_TIME_DIVISOR;
             // Adding 1 keeps the half-open range from becoming empty.
-            think_millis_max = think_millis_max / 4 + 1;
+            think_millis_max = think_millis_max / SHORT_THINK_TIME_DIVISOR + 1;
         }
         let slowdown_factor = self.scenario.shape.pause_factor_at(now / MILLISECOND);
         let think_time = worker.rng.between(think_millis_min * MILLISECOND, think_millis_max * MILLISECOND);
         worker.next_call_at = now + slowdown_factor * think_time;
         if let Outcome::Done { .. } = outcome {
             let shape = &self.scenario.shape;
+            // In this phase, only a minority of the nodes has faults, so a quorum must serve.
             let faulty_minority_phase = shape.faults_until * MILLISECOND..shape.quorum_until * MILLISECOND;
             if faulty_minority_phase.contains(&now) && !self.network_faults.active().is_empty() {
                 reachable!(self.coverage, ServedByQuorum);

@@ -65,9 +65,11 @@ pub(super) async fn run_node(
     while lock(&shared.roster).is_enabled(host) {
         let disk_faults_at_start = lock(&hardware.disk).disk_faults();
         let process = run_process(shared.clone(), host, installation.clone());
-        // It makes no difference here whether the process had started.
-        let (Ok(exit) | Err(exit)) = hardware.pause_gate.wrap(process).await;
-        // The union of the faults at the start and at the end of the process.
+        // The gate stops the process during a pause fault.
+        let exit = match hardware.pause_gate.wrap(process).await {
+            Ok(exit_after_start) => exit_after_start,
+            Err(failed_start) => failed_start,
+        };
         let disk_faults = disk_faults_at_start.or(lock(&hardware.disk).disk_faults());
         let has_disk_fault = disk_faults.causes_errors();
         match exit {
@@ -102,10 +104,10 @@ fn config_of(shared: &Shared, host: u64) -> Config {
     lock(&shared.site.checkers).record_feature_level(roster.id(host), feature_level);
     let gossip_address = SocketAddr::new(turmoil::lookup(host_name(host)), GOSSIP_PORT);
     let mut config = roster.config(host, feature_level, dns, gossip_address);
-    // A node listens for an existing cluster before it bootstraps one. Reconnecting takes longer here than in the pure
-    // world.
+    // A node waits for `founding_delay` to hear of an existing cluster before it bootstraps one. Reconnecting takes longer
+    // here than in the pure world, which drives sans-IO nodes.
     config.limits.founding_delay = LISTENING_TIME;
-    // It need not wait longer for DNS caches to expire: all hosts have the same DNS server, and no caches.
+    // A node need not wait longer for DNS caches to expire: all hosts have the same DNS server, and no caches.
     config.limits.address_cache_time = LISTENING_TIME;
     config
 }
@@ -132,6 +134,7 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     let enrolled_credentials = lock(&shared.enrolled_credentials).get(&config.id).cloned();
     let credentials = enrolled_credentials.unwrap_or_else(|| shared.renewals.credentials(certificate_holder));
     let bind_address = SocketAddr::new(turmoil::lookup(host_name(host)), PORT);
+    // The path of the data directory is empty, because `parts` has the simulated disk.
     let mut builder = NodeBuilder::new(config, bind_address, PathBuf::new(), credentials);
     if shared.site.shape.has_noisy_neighbor {
         builder.limits = super::neighbor::LIMITS;
@@ -229,13 +232,12 @@ fn open_state_machine(
     let open_result = database.open(&shared.app, app_release);
     let node_id = lock(&shared.roster).id(host);
     let mut checkers = lock(&shared.site.checkers);
-    // The simulated operator has deleted the database if it was of another cluster.
+    // `open` discards a database that it has only partly created, which leaves the disk empty.
     if open_result.is_err() && database.image().is_empty() {
         checkers.on_database_replaced(node_id);
     }
     let state_machine = match open_result {
         Ok(state_machine) => state_machine,
-        // A fault of the disk explains the error.
         Err(error) if database.may_fail => return Err(Exit::Failed(error)),
         Err(error) => return Err(Exit::Refused(error)),
     };
@@ -271,7 +273,7 @@ async fn check_stopped(checkers: &Mutex<Checkers>, host: u64, Watched { mut lead
 /// Passes the error that has ended a process, or kept it from starting, to the checkers. Returns the kind of exit.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no fault explains any other error")]
 fn check_and_classify_error(shared: &Shared, host: u64, hardware: &Hardware, error: RaftNodeError) -> Exit {
-    let database_may_fail = shared.has_state_on_disk && lock(&hardware.disk).database.may_fail;
+    let is_database_error_excused = shared.has_state_on_disk && lock(&hardware.disk).database.may_fail;
     let roster = lock(&shared.roster);
     let mut checkers = lock(&shared.site.checkers);
     let message = error.to_string();
@@ -280,17 +282,18 @@ fn check_and_classify_error(shared: &Shared, host: u64, hardware: &Hardware, err
             StartError::Removed => return Exit::Removed,
             // The supervisor restarts the node until it starts with the later version.
             StartError::Outdated(_) => checkers.on_outdated(roster.id(host)),
+            // The binary does not support the cluster's version of the state machine.
             StartError::OtherRules(_) => checkers.on_unsupported_rules(
                 roster.id(host),
                 roster.was_downgraded(host, sim_millis()),
                 &message,
             ),
-            StartError::Database(_) | StartError::StateMachineFailed(_) if database_may_fail => {}
+            StartError::Database(_) | StartError::StateMachineFailed(_) if is_database_error_excused => {}
             _ => return Exit::Refused(message),
         },
         RaftNodeError::Driver(DriverError::Halted(Halt::Removed)) => return Exit::Removed,
         RaftNodeError::Driver(DriverError::Halted(halt))
-            if database_may_fail || !is_application_failure(&halt) =>
+            if is_database_error_excused || !is_application_failure(&halt) =>
         {
             // The supervisor restarts the node. Only an application failure without a fault is a violation.
         }
