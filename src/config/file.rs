@@ -302,7 +302,7 @@ impl NodeFile {
         let credentials = self.prepare_start()?;
         let first_token_request = self.first_token_request();
         let is_first_node = first_token_request.is_some();
-        let endpoint = match self.settings.metrics_address {
+        let metrics_endpoint = match self.settings.metrics_address {
             Some(address) => {
                 Some(HttpEndpoint::open(address).map_err(|error| NodeFileError::Metrics(address, error))?)
             }
@@ -323,9 +323,9 @@ impl NodeFile {
         );
         let temp_dir = None;
         let mut node = RaftNode::launch(settings, operator_source, temp_dir, application)?;
-        if let Some(endpoint) = endpoint {
-            let address = endpoint.address;
-            let shutdown = endpoint
+        if let Some(metrics_endpoint) = metrics_endpoint {
+            let address = metrics_endpoint.address;
+            let shutdown = metrics_endpoint
                 .serve(node.handle().clone())
                 .map_err(|error| NodeFileError::Metrics(address, error))?;
             node.on_stopped(shutdown);

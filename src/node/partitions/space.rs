@@ -60,12 +60,13 @@ impl DiskSpace {
 
     /// Begins a measurement if one is due.
     pub(in crate::node) fn advance(&mut self, replicas: &Replicas) {
-        let start_position = replicas.total_written_bytes();
-        let is_due = start_position >= self.next_measurement_position || self.is_query_waiting;
+        let position = replicas.total_written_bytes();
+        let is_due = position >= self.next_measurement_position || self.is_query_waiting;
         if self.is_measuring() || !is_due {
             return;
         }
-        self.running_measurement = Some(Measurement { start_position, is_for_query: self.is_query_waiting });
+        self.running_measurement =
+            Some(Measurement { start_position: position, is_for_query: self.is_query_waiting });
         let logs = match &self.query {
             Some((_, query)) => query.partitions().collect(),
             None => Vec::new(),

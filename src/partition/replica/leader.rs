@@ -312,9 +312,10 @@ impl Replica {
     fn record_progress(&mut self, now: Instant, follower: NodeId, fetch: &Fetch) {
         let leader = self.role.leader_mut();
         // What an earlier process of the follower has reported does not count.
-        let previous = leader.followers.get(&follower).filter(|progress| progress.session == fetch.session);
-        let previous_start = previous.map(|progress| progress.start);
-        let previous_end = previous.map(|progress| progress.end);
+        let previous_progress =
+            leader.followers.get(&follower).filter(|progress| progress.session == fetch.session);
+        let previous_start = previous_progress.map(|progress| progress.start);
+        let previous_end = previous_progress.map(|progress| progress.end);
         let start = ReportedOffset::updated(previous_start, now, fetch.log_start(), self.log.start);
         let end = ReportedOffset::updated(previous_end, now, fetch.at, self.log.end);
         leader.followers.insert(follower, Progress { session: fetch.session, start, end });
@@ -347,7 +348,7 @@ impl Replica {
         let partition = &self.view.partition;
         let progress = leader.followers.get(&follower).expect("the progress of the fetch was recorded");
         // A recovering leader admits no follower, because its proposal is open until the metadata shows the recovery.
-        let has_open_proposal = leader.proposal.is_some();
+        let has_pending_proposal = leader.proposal.is_some();
         let may_join = self.view.may_join(follower, progress.session);
         // The follower must have all committed records, and all that earlier leaders may have committed (KAFKA-7128).
         // It must also have applied all committed deletions.
@@ -359,7 +360,7 @@ impl Replica {
         let keeps_up =
             progress.end.offset == self.log.end || progress.end.caught_up_at.is_some_and(is_recent);
         let is_in_sync = has_committed_changes && keeps_up;
-        if has_open_proposal || !may_join || !is_in_sync {
+        if has_pending_proposal || !may_join || !is_in_sync {
             return;
         }
         let mut isr = partition.in_sync.clone();
@@ -410,11 +411,11 @@ impl Replica {
         partition_epoch: PartitionEpoch,
         refusal: &Refusal,
     ) {
-        let is_open_proposal = self.open_proposal().is_some_and(|alteration| {
+        let is_pending_proposal = self.open_proposal().is_some_and(|alteration| {
             alteration.leader_epoch == leader_epoch && alteration.epoch == partition_epoch
         });
         // Any rejection but `NotInSync` means that this replica's view is stale, and a newer view will follow.
-        if !is_open_proposal || !matches!(refusal, Refusal::NotInSync(_)) {
+        if !is_pending_proposal || !matches!(refusal, Refusal::NotInSync(_)) {
             return;
         }
         self.stats.voided += 1;

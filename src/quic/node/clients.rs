@@ -128,12 +128,12 @@ impl Clients {
     pub(super) fn shut_down(&self, node_handle: Handle) -> impl Future<Output = ()> + use<> {
         let close_guard = self.begin_shutdown();
         async move {
-            let mut drains = JoinSet::new();
+            let mut drain_tasks = JoinSet::new();
             for client in close_guard.clients() {
-                drains.spawn(async move { client.drain_and_close().await });
+                drain_tasks.spawn(async move { client.drain_and_close().await });
             }
             // A client that has no endpoint to release, such as a simulated one, yields `None`.
-            let closed_endpoints = drains.join_all().await;
+            let closed_endpoints = drain_tasks.join_all().await;
             node_handle.shutdown().await;
             for endpoint in closed_endpoints.into_iter().flatten() {
                 endpoint.release().await;

@@ -181,14 +181,14 @@ impl<'a> ReplayTrace<'a> {
 
     fn record_input(&mut self, now: Instant, input: &Input) {
         self.now = now;
-        let at = self.elapsed_nanos();
+        let at_ns = self.elapsed_nanos();
         // The peers are not recorded, so their side of a message is made up here. The timeline needs it for the arrow.
         if let Input::Message { from, message } = input {
             let output = Output::Send { to: Peer::Node(self.node_id), message: message.clone() };
             let send_record = Record::Output { node: from.value(), output: &output };
-            self.trace.draw(|timeline| timeline.add_record(at, &send_record));
+            self.trace.draw(|timeline| timeline.add_record(at_ns, &send_record));
         }
-        self.trace.record(at, &Record::Input { node: self.node_id.value(), now: now.as_nanos(), input });
+        self.trace.record(at_ns, &Record::Input { node: self.node_id.value(), now: now.as_nanos(), input });
     }
 
     fn record_timeout(&mut self, now: Instant) {
@@ -200,20 +200,20 @@ impl<'a> ReplayTrace<'a> {
     }
 
     fn record_output(&mut self, output: &Output) {
-        let at = self.elapsed_nanos();
-        self.trace.record(at, &Record::Output { node: self.node_id.value(), output });
+        let at_ns = self.elapsed_nanos();
+        self.trace.record(at_ns, &Record::Output { node: self.node_id.value(), output });
         // The timeline needs the arrival at the peer, too.
         if let Output::Send { to: Peer::Node(to), message } = output {
             let input = Input::Message { from: self.node_id, message: message.clone() };
             let arrival_record = Record::Input { node: to.value(), now: self.now.as_nanos(), input: &input };
-            self.trace.draw(|timeline| timeline.add_record(at, &arrival_record));
+            self.trace.draw(|timeline| timeline.add_record(at_ns, &arrival_record));
         }
     }
 
     /// Adds the state of the node to the timeline, after its outputs were drained.
     fn record_state(&mut self, node: &Node<StandIn>) {
-        let at = self.elapsed_nanos();
+        let at_ns = self.elapsed_nanos();
         let node_id = self.node_id.value();
-        self.trace.draw(|timeline| timeline.add_node_view(at, node_id, NodeView::from_node(node)));
+        self.trace.draw(|timeline| timeline.add_node_view(at_ns, node_id, NodeView::from_node(node)));
     }
 }

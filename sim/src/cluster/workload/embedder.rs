@@ -90,10 +90,10 @@ impl Embedder {
     pub(crate) fn new(
         actor: Actor,
         client: Client,
-        host: u64,
+        host_number: u64,
         host_history: Arc<Mutex<HostHistory>>,
     ) -> Embedder {
-        let name = format!("embedder {host}");
+        let name = format!("embedder {host_number}");
         let client = Client::with_timeout(&client, actor.call_timeout());
         Embedder {
             actor,
@@ -181,15 +181,15 @@ impl Embedder {
     /// Takes the lock without waiting. Reports a failure if the previous process should have released it, but has not.
     async fn take_lock(&self) -> Option<LockGuard> {
         let actor = &self.actor;
-        let shutdown_at_ns = lock_mutex(&self.host_history).shutdown_with_lock_at_ns.take();
+        let previous_shutdown_at_ns = lock_mutex(&self.host_history).shutdown_with_lock_at_ns.take();
         let lease = actor.call(self.client.lease(random_session_lifetime(actor))).await.ok()?;
         let lock_result = actor.call(lease.with_timeout(Duration::ZERO).lock(&self.name)).await;
-        if let Some(began_ns) = shutdown_at_ns {
+        if let Some(shutdown_began_ns) = previous_shutdown_at_ns {
             // The release of the lock counts as a call that began with the shutdown.
             let is_still_held = matches!(lock_result, Err(ClientError::NotFree));
             let failure =
                 is_still_held.then(|| format!("{} has shut down without releasing its lock", self.name));
-            actor.report_call(began_ns, Needs::Quorum, failure);
+            actor.report_call(shutdown_began_ns, Needs::Quorum, failure);
         }
         lock_result.ok()
     }
@@ -252,7 +252,7 @@ impl Embedder {
         if !self.writes_in_flight.is_empty() {
             self.actor.hit(Mark::ShutDownUnderLoad);
         }
-        let began_ns = self.actor.progress().now_ns;
+        let shutdown_began_ns = self.actor.progress().now_ns;
         let had_lock = self.holds_lock();
         let mut guard = self.lock_guard.take();
         // In half of the cases the application drops its guard first. Otherwise it holds on until the shutdown revokes it.
@@ -264,10 +264,10 @@ impl Embedder {
                 guard.lost().await;
             }
         };
-        let (output, ()) = tokio::join!(biased; shutdown, hold_until_lost);
-        lock_mutex(&self.host_history).shutdown_with_lock_at_ns = had_lock.then_some(began_ns);
+        let (shutdown_result, ()) = tokio::join!(biased; shutdown, hold_until_lost);
+        lock_mutex(&self.host_history).shutdown_with_lock_at_ns = had_lock.then_some(shutdown_began_ns);
         self.check_handles_are_closed().await;
-        output
+        shutdown_result
     }
 
     /// Checks that the client and each handle fail at once after the shutdown. The arguments of the calls do not matter.

@@ -118,14 +118,14 @@ impl Cluster {
             last_old_index = last_old_index.max(disk.committed.rows.summary().index);
         }
         // All hosts share one history.
-        let history = Arc::clone(&self.hosts[&three_node_ids()[0]].history);
+        let chain_history = Arc::clone(&self.hosts[&three_node_ids()[0]].history);
         for _ in 0..CONVERGENCE_TIMEOUT_SECONDS {
             for id in three_node_ids() {
                 self.start(id);
                 self.send_query(id);
             }
             let first_new_index =
-                lock(&history).range(last_old_index.next()..).next().map(|(index, _)| *index);
+                lock(&chain_history).range(last_old_index.next()..).next().map(|(index, _)| *index);
             if let Some(new_index) = first_new_index {
                 if self.served_indexes.values().all(|served_index| *served_index >= new_index) {
                     return;
@@ -232,11 +232,11 @@ impl Cluster {
         self.slow_reader = Some(id);
         // The callback must own the cluster, so a placeholder takes the place of `self` until the job has ended.
         let placeholder = Cluster::new(self.rng.clone(), self.verbose);
-        let shared =
+        let lent_cluster =
             Arc::new(Mutex::new(LentCluster { cluster: replace(self, placeholder), violation: None }));
-        let shared_with_job = Arc::clone(&shared);
+        let lent_cluster_in_job = Arc::clone(&lent_cluster);
         disk.state().on_read = Some(Box::new(move || {
-            let LentCluster { cluster, violation } = &mut *lock(&shared_with_job);
+            let LentCluster { cluster, violation } = &mut *lock(&lent_cluster_in_job);
             cluster.print_event(format_args!("a read of node {id} takes {step_count} steps"));
             // A violation must not unwind through the job, because the node would treat it as a panic of its database.
             let steps_result = catch_panic(|| {
@@ -248,7 +248,7 @@ impl Cluster {
         }));
         let job_result = job.run();
         disk.state().on_read = None;
-        let LentCluster { cluster, violation } = &mut *lock(&shared);
+        let LentCluster { cluster, violation } = &mut *lock(&lent_cluster);
         swap(self, cluster);
         self.step_during_read = Some(step);
         self.slow_reader = None;
@@ -378,7 +378,7 @@ impl Driver for Cluster {
     fn run_job(&mut self, id: NodeId, job: NodeJob) -> NodeInput {
         // While a node waits for a transfer, its jobs may read under the lock of its database. The steps during a slow read would
         // need that lock too, and deadlock this thread.
-        let may_hold_lock = self.processes.node(id).lacks_state();
+        let may_hold_database_lock = self.processes.node(id).lacks_state();
         let Some(step) = self.step_during_read else {
             // The faults of jobs are disabled.
             return job.run();
@@ -391,6 +391,10 @@ impl Driver for Cluster {
             return background_job.failed().into();
         }
         let is_slow = self.rng.chance(1, 30);
-        if is_slow && !may_hold_lock { self.run_job_with_slow_read(id, job, step) } else { job.run() }
+        if is_slow && !may_hold_database_lock {
+            self.run_job_with_slow_read(id, job, step)
+        } else {
+            job.run()
+        }
     }
 }

@@ -147,8 +147,14 @@ fn check_common_prefix(a: &Log, b: &Log) {
     let has_same_epoch = |offset: &u64| {
         a.record_at(*offset).map(|record| record.epoch) == b.record_at(*offset).map(|record| record.epoch)
     };
-    let Some(last_match) = (overlap_start..overlap_end).rev().find(has_same_epoch) else { return };
-    for offset in overlap_start..=last_match {
-        assert_eq!(a.record_at(offset), b.record_at(offset), "the logs differ before {last_match}");
+    let Some(last_same_epoch_offset) = (overlap_start..overlap_end).rev().find(has_same_epoch) else {
+        return;
+    };
+    for offset in overlap_start..=last_same_epoch_offset {
+        assert_eq!(
+            a.record_at(offset),
+            b.record_at(offset),
+            "the logs differ before {last_same_epoch_offset}"
+        );
     }
 }

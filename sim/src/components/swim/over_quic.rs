@@ -217,7 +217,7 @@ impl World {
         let other_family_config = self.draw_config(MISCONFIGURED_MEMBER, !self.is_ipv6);
         let caller = Caller::Node(node_id(MISCONFIGURED_MEMBER.into()));
         // This stays `None` if the member must refuse to start. Otherwise it starts, and cannot dial its peers.
-        let mut expected_failure = None;
+        let mut expected_dial_failure = None;
         let mistake_index = below(&mut self.rng, MISTAKES.len());
         let mistake = MISTAKES[mistake_index];
         match mistake {
@@ -227,19 +227,19 @@ impl World {
             Mistake::BindsOtherAddressFamily => config.bind_addr = other_family_config.bind_addr,
             Mistake::CertificateOfOtherAuthority => {
                 config.credentials = Some(credentials(caller, OTHER_AUTHORITY));
-                expected_failure = Some(DialFailure::OtherAuthority);
+                expected_dial_failure = Some(DialFailure::OtherAuthority);
             }
             Mistake::MemberOfOtherCluster => {
                 config.cluster = "other".to_owned();
                 let cluster = config.cluster.parse().expect("a valid name");
                 config.credentials = authority(TRUSTED_AUTHORITY).issue(Identity { caller, cluster }).ok();
-                expected_failure = Some(DialFailure::OtherCluster);
+                expected_dial_failure = Some(DialFailure::OtherCluster);
             }
             Mistake::SeedOfOtherAddressFamily => {
                 let seed_address = self.members[&FIRST_MEMBER].node.address();
                 let seed_name = seed_address.to_string().parse().expect("an address is a name");
                 config = SwimConfig { known_peers: vec![seed_name], ..other_family_config };
-                expected_failure = Some(DialFailure::AddressFamily);
+                expected_dial_failure = Some(DialFailure::AddressFamily);
             }
         }
         let misconfigured_member = match (mistake, self.start(config)) {
@@ -247,16 +247,16 @@ impl World {
             | (Mistake::ClusterContradictsCertificate, Err(SwimNodeError::NotOurs(_)))
             | (Mistake::AdvertisesWildcard, Err(SwimNodeError::Wildcard(_)))
             | (Mistake::BindsOtherAddressFamily, Err(SwimNodeError::Family { .. })) => return,
-            (_, Ok(node)) if expected_failure.is_some() => node,
+            (_, Ok(node)) if expected_dial_failure.is_some() => node,
             (_, start_result) => {
                 panic!("a member with mistake {mistake_index} has the result {start_result:?}")
             }
         };
         let is_expected =
-            |event| matches!(event, Event::DialFailed(_, failure) if Some(failure) == expected_failure);
+            |event| matches!(event, Event::DialFailed(_, failure) if Some(failure) == expected_dial_failure);
         assert!(
             collect_events(&misconfigured_member).await.into_iter().any(is_expected),
-            "a misconfigured member does not report {expected_failure:?}"
+            "a misconfigured member does not report {expected_dial_failure:?}"
         );
     }
 }

@@ -139,9 +139,9 @@ impl<P: Protocol> Run<'_, P> {
         for node in 1..=self.scenario.nodes {
             self.queue.push(start_ns, Event::Start { node });
         }
-        for (fault_index, window) in self.scenario.faults.iter().enumerate() {
-            self.queue.push(window.begins * MILLISECOND, Event::Fault { fault_index, is_active: true });
-            self.queue.push(window.ends * MILLISECOND, Event::Fault { fault_index, is_active: false });
+        for (fault_index, fault_window) in self.scenario.faults.iter().enumerate() {
+            self.queue.push(fault_window.begins * MILLISECOND, Event::Fault { fault_index, is_active: true });
+            self.queue.push(fault_window.ends * MILLISECOND, Event::Fault { fault_index, is_active: false });
         }
         self.queue.push(start_ns, Event::Request { attempt_number: 1 });
         if let Some(Reseed { at, seed }) = reseed {

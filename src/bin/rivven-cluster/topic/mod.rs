@@ -177,7 +177,7 @@ pub const NODE_STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 async fn create(
     manager: &PartitionManager,
     new_topic: NewTopic,
-    wait_limit: Duration,
+    node_wait_timeout: Duration,
 ) -> Result<(), Failure> {
     let name = new_topic.name.clone();
     let existing_id = manager.with_metadata(|metadata| metadata.topic_named(&name).map(|(id, _)| id));
@@ -190,7 +190,7 @@ async fn create(
                     counted(replicas, "active node")
                 )
             };
-            let wait_for_nodes = timeout(wait_limit, manager.wait_for_nodes(replicas.into()));
+            let wait_for_nodes = timeout(node_wait_timeout, manager.wait_for_nodes(replicas.into()));
             // If the wait fails, the second attempt reports the missing nodes.
             let _ = with_stall_notice(wait_for_nodes, describe_stall).await;
             manager.create_topic(new_topic).await?

@@ -52,11 +52,12 @@ pub fn main<P: Protocol + Sync>(protocol: &P) -> ExitCode {
 pub fn command_line<P: Protocol + Sync>(protocol: &P, arguments: impl IntoIterator<Item = OsString>) -> u8 {
     protocol.setting().assert_valid();
     let mut arguments: Vec<OsString> = arguments.into_iter().collect();
-    let program = arguments.first().map(|program| program.to_string_lossy().into_owned()).unwrap_or_default();
+    let binary_name =
+        arguments.first().map(|binary_name| binary_name.to_string_lossy().into_owned()).unwrap_or_default();
     // A bare `--` only separates arguments, and does not count as one.
     let has_no_command = arguments.iter().skip(1).all(|argument| argument == "--");
     if has_no_command {
-        arguments = vec![program.clone().into(), "sweep".into()];
+        arguments = vec![binary_name.clone().into(), "sweep".into()];
     }
     let matches = match root_command().try_get_matches_from(arguments) {
         Ok(matches) => matches,
@@ -71,7 +72,7 @@ pub fn command_line<P: Protocol + Sync>(protocol: &P, arguments: impl IntoIterat
         // A panic of a node is reported as a violation, so the usual message of a panic is not printed.
         std::panic::set_hook(Box::new(|_| {}));
     }
-    match execute(protocol, &matches, &program) {
+    match execute(protocol, &matches, &binary_name) {
         Ok(Outcome::Passed) => EXIT_SUCCESS,
         Ok(Outcome::Failed) => EXIT_FAILURE,
         Err(error) => {
@@ -81,11 +82,11 @@ pub fn command_line<P: Protocol + Sync>(protocol: &P, arguments: impl IntoIterat
     }
 }
 
-/// Runs the command. `program` is the name of this binary, and the error is a message for the user.
+/// Runs the command. `binary_name` is the name of this binary, and the error is a message for the user.
 fn execute<P: Protocol + Sync>(
     protocol: &P,
     root_matches: &ArgMatches,
-    program: &str,
+    binary_name: &str,
 ) -> Result<Outcome, String> {
     let (command, matches) = root_matches.subcommand().ok_or("specify a command; see --help")?;
     match command {
@@ -97,11 +98,11 @@ fn execute<P: Protocol + Sync>(
         "replay" => {
             run_and_print(protocol, &load_scenario(protocol, matches)?, path_argument(matches, "trace"))
         }
-        "sweep" => run_sweep(protocol, matches, program),
-        "shrink" => run_shrink(protocol, matches, program),
+        "sweep" => run_sweep(protocol, matches, binary_name),
+        "shrink" => run_shrink(protocol, matches, binary_name),
         // These two explain a violation, so finding one is no failure.
         "report" => {
-            explain::write_timeline(protocol, &load_scenario(protocol, matches)?, matches, program)?;
+            explain::write_timeline(protocol, &load_scenario(protocol, matches)?, matches, binary_name)?;
             Ok(Outcome::Passed)
         }
         "inevitable" => {
@@ -143,9 +144,9 @@ fn run_and_print<P: Protocol>(
     let report = run(protocol, scenario, Trace::new(writer, picture));
     let Scenario { seed, nodes: node_count, faults, .. } = scenario;
     println!("seed: {seed}, nodes: {node_count}, faults: {} (- had no effect)", faults.len());
-    for window in faults {
-        let effect_marker = if report.effects.had_effect(window.id) { ' ' } else { '-' };
-        println!(" {effect_marker}{}", describe_fault(window));
+    for fault_window in faults {
+        let effect_marker = if report.effects.had_effect(fault_window.id) { ' ' } else { '-' };
+        println!(" {effect_marker}{}", describe_fault(fault_window));
     }
     let Report { simulated: duration, requests: request_count, replies: reply_count, .. } = &report;
     println!("{reply_count} of {request_count} requests were answered in {duration:.1?} of simulated time");
@@ -157,15 +158,15 @@ fn run_and_print<P: Protocol>(
     Ok(if report.violation.is_none() { Outcome::Passed } else { Outcome::Failed })
 }
 
-fn describe_fault(window: &Window) -> String {
-    let Window { id, begins: begins_ms, ends: ends_ms, fault } = window;
+fn describe_fault(fault_window: &Window) -> String {
+    let Window { id, begins: begins_ms, ends: ends_ms, fault } = fault_window;
     format!("{id:>3} {begins_ms:>6} to {ends_ms:>6} ms  {fault}")
 }
 
 fn run_sweep<P: Protocol + Sync>(
     protocol: &P,
     matches: &ArgMatches,
-    program: &str,
+    binary_name: &str,
 ) -> Result<Outcome, String> {
     let first_seed: u64 = argument_value(matches, "from");
     let seed_count: u64 = argument_value(matches, "seeds");
@@ -185,7 +186,8 @@ fn run_sweep<P: Protocol + Sync>(
     let summary = sweep(protocol, seeds, move |scenario, report| {
         if let Some(violation) = &report.violation {
             let seed = scenario.seed;
-            let text = format!("seed {seed}: VIOLATION {violation}\n  replay: {program} run --seed {seed}");
+            let text =
+                format!("seed {seed}: VIOLATION {violation}\n  replay: {binary_name} run --seed {seed}");
             #[cfg(feature = "cli")]
             progress_bar.suspend(|| println!("{text}"));
             #[cfg(not(feature = "cli"))]
@@ -232,7 +234,7 @@ fn print_summary<P: Protocol>(protocol: &P, summary: &Summary) {
 fn run_shrink<P: Protocol + Sync>(
     protocol: &P,
     matches: &ArgMatches,
-    program: &str,
+    binary_name: &str,
 ) -> Result<Outcome, String> {
     let scenario = load_scenario(protocol, matches)?;
     let Some(shrunk) = shrink(protocol, &scenario, argument_value(matches, "runs")) else {
@@ -243,7 +245,7 @@ fn run_shrink<P: Protocol + Sync>(
     save_scenario(save_path, &shrunk.scenario)?;
     print_shrunk(&shrunk, scenario.faults.len());
     if let Some(path) = save_path {
-        println!("replay: {program} replay {}", path.display());
+        println!("replay: {binary_name} replay {}", path.display());
     }
     Ok(Outcome::Failed)
 }
@@ -257,8 +259,8 @@ fn print_shrunk(shrunk: &Shrunk<Scenario, Violation>, original_fault_count: usiz
         "after {run_count} runs, nodes: {node_count}, faults: {} of {original_fault_count}",
         faults.len()
     );
-    for window in faults {
-        println!("  {}", describe_fault(window));
+    for fault_window in faults {
+        println!("  {}", describe_fault(fault_window));
     }
     println!("\n{}", as_test(shrunk));
 }

@@ -110,46 +110,47 @@ fn examine_certificates(
             let next_step = "`check` with that node's --config, and replace the files";
             findings.push(Finding::note("certificate_invalid", message, next_step).for_node(*node));
         }
-        if let Some(expires_at) = vitals.certificate_expires
-            && expires_soon(expires_at, now_seconds)
+        if let Some(expiry_seconds) = vitals.certificate_expires
+            && expires_soon(expiry_seconds, now_seconds)
         {
-            expiry_by_node.insert(*node, expires_at);
+            expiry_by_node.insert(*node, expiry_seconds);
         }
-        if let Some((client_name, expires_at)) = vitals.caller_expires.clone()
-            && expires_soon(expires_at, now_seconds)
+        if let Some((client_name, expiry_seconds)) = vitals.caller_expires.clone()
+            && expires_soon(expiry_seconds, now_seconds)
         {
-            expiry_by_client.insert(client_name, expires_at);
+            expiry_by_client.insert(client_name, expiry_seconds);
         }
     }
     // All nodes share one finding, which names the node whose certificate expires first.
-    if let Some((&first_node, &expires_at)) = expiry_by_node.iter().min_by_key(|(_, expires_at)| **expires_at)
+    if let Some((&earliest_node, &expiry_seconds)) =
+        expiry_by_node.iter().min_by_key(|(_, expiry_seconds)| **expiry_seconds)
     {
-        let expiry_text = describe_expiry(expires_at, now_seconds);
-        let mut message = format!("the certificate of node {first_node}, or its CA, {expiry_text}");
+        let expiry_text = describe_expiry(expiry_seconds, now_seconds);
+        let mut message = format!("the certificate of node {earliest_node}, or its CA, {expiry_text}");
         let other_nodes: Vec<NodeId> =
-            expiry_by_node.keys().copied().filter(|node| *node != first_node).collect();
+            expiry_by_node.keys().copied().filter(|node| *node != earliest_node).collect();
         if !other_nodes.is_empty() {
             message += &format!("; the same is due for {}", nodes(other_nodes));
         }
-        let next_step = renewal_advice(first_node);
-        findings.push(Finding::note("certificate_expires", message, next_step).for_node(first_node));
+        let next_step = renewal_advice(earliest_node);
+        findings.push(Finding::note("certificate_expires", message, next_step).for_node(earliest_node));
     }
-    for (client_name, expires_at) in expiry_by_client {
-        let expiry_text = describe_expiry(expires_at, now_seconds);
+    for (client_name, expiry_seconds) in expiry_by_client {
+        let expiry_text = describe_expiry(expiry_seconds, now_seconds);
         let message = format!("the certificate of {client_name}, which is connected, {expiry_text}");
         let next_step = format!("`access issue {client_name}`, and replace its file");
         findings.push(Finding::note("certificate_expires", message, next_step));
     }
 }
 
-fn expires_soon(expires_at: u64, now_seconds: u64) -> bool {
-    expires_at.saturating_sub(now_seconds) < EXPIRY_NOTICE_SECONDS
+fn expires_soon(expiry_seconds: u64, now_seconds: u64) -> bool {
+    expiry_seconds.saturating_sub(now_seconds) < EXPIRY_NOTICE_SECONDS
 }
 
-fn describe_expiry(expires_at: u64, now_seconds: u64) -> String {
-    if expires_at > now_seconds {
-        format!("expires in {}", rounded_duration(expires_at - now_seconds))
+fn describe_expiry(expiry_seconds: u64, now_seconds: u64) -> String {
+    if expiry_seconds > now_seconds {
+        format!("expires in {}", rounded_duration(expiry_seconds - now_seconds))
     } else {
-        format!("has expired {} ago", rounded_duration(now_seconds - expires_at))
+        format!("has expired {} ago", rounded_duration(now_seconds - expiry_seconds))
     }
 }
