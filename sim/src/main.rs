@@ -19,7 +19,12 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tracing_subscriber::EnvFilter;
 
 use crate::cli::Status;
-use crate::cli::worlds::World;
+use crate::cli::worlds::World as ComponentCommand;
+
+/// Exit code for a violation or a coverage gap.
+const EXIT_FAILED: u8 = 1;
+/// Exit code for any other error.
+const EXIT_ERROR: u8 = 2;
 
 /// Deterministic simulator for rivven clusters: injects faults and checks invariants, reproducibly from a seed.
 ///
@@ -53,13 +58,13 @@ enum Command {
     Merge(cli::merge::Arguments),
     /// Simulate a single component, such as SWIM, Raft or a store.
     #[command(subcommand)]
-    Component(World),
+    Component(ComponentCommand),
     /// Test the simulator and the releases (for contributors).
     #[command(subcommand)]
     Dev(DevCommand),
     // For compatibility, the subcommands of `component` and `dev` also work at the top level.
     #[command(flatten)]
-    TopLevelComponent(World),
+    TopLevelComponent(ComponentCommand),
     #[command(flatten)]
     TopLevelDev(DevCommand),
 }
@@ -83,15 +88,15 @@ fn main() -> ExitCode {
         .log_internal_errors(false)
         .init();
     if std::env::var_os("RUST_BACKTRACE").is_none() {
-        // Print no panics. A run reports its panic as a violation, and the store catches those of redb on a damaged disk.
+        // Print no panics. A run reports its panic as a violation, and the store catches the panics of redb on a damaged disk.
         std::panic::set_hook(Box::new(|_| {}));
     }
     match run(parse_command()) {
         Ok(Status::Passed) => ExitCode::SUCCESS,
-        Ok(Status::Failed) => ExitCode::from(1),
+        Ok(Status::Failed) => ExitCode::from(EXIT_FAILED),
         Err(error) => {
             eprintln!("error: {error}");
-            ExitCode::from(2)
+            ExitCode::from(EXIT_ERROR)
         }
     }
 }
@@ -101,7 +106,7 @@ fn parse_command() -> Command {
     // The help does not list the subcommands of `component` and `dev` at the top level.
     let parser = Arguments::command().mut_subcommands(|subcommand| {
         let name = subcommand.get_name();
-        let is_top_level_alias = World::has_subcommand(name) || DevCommand::has_subcommand(name);
+        let is_top_level_alias = ComponentCommand::has_subcommand(name) || DevCommand::has_subcommand(name);
         subcommand.hide(is_top_level_alias)
     });
     let arguments = Arguments::from_arg_matches(&parser.get_matches()).unwrap_or_else(|error| error.exit());

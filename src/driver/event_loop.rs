@@ -3,6 +3,9 @@
 //! It passes a batch of inputs to the node, fires the node's timers, and then *drains* the node: it performs all of its
 //! outputs.
 //!
+//! A *caller* is a task that sends the node a request and awaits the reply. The node's *observer*, such as the flight recorder,
+//! sees each of its inputs and outputs.
+//!
 //! The node's type `N` may be a trait object. Nodes over QUIC use one, so that the loop is compiled only once for them.
 
 use core::ops::ControlFlow;
@@ -50,7 +53,7 @@ pub(crate) struct EventLoop<N: ?Sized, C, T, W> {
     /// skipped, and removes the peer from this set.
     predialed_peers: BTreeSet<PeerName>,
     audit: AuditLog,
-    /// Decides whether this thread may perform a write itself.
+    /// Detects when the node is idle, so that this thread may perform a write itself instead of passing it to a worker.
     idle_detector: IdleDetector,
     /// Whether [`Handle::shutdown`](super::Handle::shutdown) was called. The node also stops after an [`Input::Leave`]
     /// from elsewhere, but the loop then keeps running.
@@ -104,7 +107,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
         }
     }
 
-    /// Sets the source of the vitals that depend on the node's directory and transport.
+    /// Sets the callback that adds facts about the node's directory and transport to its health reports.
     #[cfg(feature = "quic-base")]
     pub(crate) fn set_host_describer(&mut self, describe: super::callers::DescribeHost) {
         self.callers.host_describer = Some(describe);
@@ -159,8 +162,9 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     async fn drive(&mut self) -> Result<(), DriverError> {
         let mut timer = Timer::new();
         loop {
-            let drain_result = catch_panic(|| self.drain())?;
-            if drain_result?.is_break() {
+            // The first error is a panic, and the second is a halt of the node.
+            let flow = catch_panic(|| self.drain())??;
+            if flow.is_break() {
                 break;
             }
             // Only a node that has halted has no deadline.
@@ -184,7 +188,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
 
     /// Passes `first` and the inputs queued after it to the node, up to [`INPUTS_PER_DRAIN`] in all.
     fn handle_inbound_batch(&mut self, first: Inbound) -> Result<(), DriverError> {
-        // Peers get at most half of a batch, so that they cannot starve callers.
+        // The transport gets at most half of a batch, so that peers cannot starve callers.
         let mut transport_input_budget = self.transport_inputs.len().min(INPUTS_PER_DRAIN / 2);
         self.handle_inbound(first)?;
         for _ in 1..INPUTS_PER_DRAIN {
@@ -219,7 +223,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     /// Passes the result of a worker to the node.
     fn handle_worker_result(&mut self, result: NodeInput) -> Result<(), DriverError> {
         let now = self.clock.now();
-        // A result is opaque. `observed` shows it as the `Input` that an observer sees.
+        // A `NodeInput` is opaque, but `observed` shows the `Input` inside.
         if let Some(Input::Written(_)) = result.observed() {
             self.callers.on_written(now);
         }
@@ -273,6 +277,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                     self.callers.reply(self.cached_now, id, reply.into(), &*self.node, || self.clock.wall());
                 }
                 Some(NodeOutput::Store(task)) => {
+                    // The task is opaque, but the detector has seen whether the node has just issued a write.
                     let kind = self.idle_detector.take_kind_of(&task);
                     if matches!(kind, OperationKind::Write | OperationKind::WriteWhileIdle) {
                         self.callers.on_write_started(self.cached_now);
@@ -307,7 +312,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
 
     /// Sends a message. Returns its recipient if the message was dropped, and the recipient should count as unreachable.
     fn send(&mut self, to: Peer, message: Message) -> Option<NodeId> {
-        // Followers request records again, and a full queue for records does not mean that the peer is unreachable.
+        // Partition records have their own queue. If it is full, the peer may still be reachable, and fetches them again.
         let should_report_drop = message.lane() != Lane::Records;
         let is_dropped = self.transport.send(&to, message).is_err();
         match to {

@@ -1,4 +1,6 @@
 //! Replays the recorded steps of a node, and compares its outputs with the recorded ones.
+//!
+//! To *drain* a node is to poll it until it has no output left. A drain that has begun must end before the next input.
 
 use core::fmt;
 use std::sync::Arc;
@@ -17,7 +19,7 @@ use crate::raft;
 /// Replays a flight recording step by step, and compares the node's outputs with the recorded ones.
 pub struct Player<S> {
     node: Node<S>,
-    /// Whether outputs were replayed since the last check that the node has none left.
+    /// Whether a drain has begun: outputs were replayed since the last check that the node has none left.
     is_draining: bool,
     digester: Digester,
 }
@@ -56,7 +58,7 @@ impl fmt::Display for Difference {
 }
 
 impl<S: StateMachine> Player<S> {
-    /// Creates a player for a node that has no pending output.
+    /// Creates a player for a node that has no pending output. See [`Digester::new`] for `hash_key`.
     pub(super) fn new(node: Node<S>, hash_key: Option<Key>) -> Player<S> {
         Player { node, is_draining: false, digester: Digester::new(hash_key) }
     }
@@ -104,7 +106,7 @@ impl<S: StateMachine> Player<S> {
                     output => return Err(Difference::new(step, output)),
                 }
             }
-            // This is a return value of the state machine, which the stub has had from the start.
+            // A recorded return value of the state machine. The stub that replaces it in a replay already has all of them.
             Step::Said(_) => {}
             // The recorded driver has taken all outputs here.
             Step::Settled => self.finish_drain(step)?,
@@ -140,14 +142,15 @@ impl<S: StateMachine> Player<S> {
 /// The digest of a reply covers the content of its payloads. All other outputs only repeat data from inputs, so their
 /// digests cover only the lengths of their payloads.
 pub(super) struct Digester {
+    /// Replaces each payload of a reply by its hash.
     reply_redactor: Arc<DigestRedactor>,
+    /// Replaces each payload of any other output by its length.
     length_redactor: Arc<DigestRedactor>,
     buffer: Vec<u8>,
 }
 
 impl Digester {
-    /// Creates a digester. With a `hash_key`, payloads are expected unchanged; without one, they are expected to be hashed
-    /// already.
+    /// Creates a digester. It hashes the payloads of replies with `hash_key`. Pass `None` if they are already hashed.
     pub(super) fn new(hash_key: Option<Key>) -> Digester {
         let reply_redactor = match hash_key {
             Some(hash_key) => DigestRedactor::Hashed(hash_key),
@@ -162,13 +165,19 @@ impl Digester {
 
     pub(super) fn digest(&mut self, output: &Output) -> Digest {
         self.buffer.clear();
-        if let Output::Send { to: peer, message: Message::Raft(raft::Message { to, term, body }) } = output
+        if let Output::Send {
+            to: peer,
+            message: Message::Raft(raft::Message { to: recipient_id, term, body }),
+        } = output
             && let raft::Body::Append { previous, commit, entries } = body
         {
             // The entries are left out: they are in the digest of the output that wrote them to disk, and the index and
             // term of the last entry identify all before it (Raft §5.3).
             let last_position = entries.last().map(|entry| entry.at);
-            codec::encode_into(&(peer, to, term, previous, commit, last_position), &mut self.buffer);
+            codec::encode_into(
+                &(peer, recipient_id, term, previous, commit, last_position),
+                &mut self.buffer,
+            );
             return Digest(xxh3_64(&self.buffer));
         }
         let is_reply = matches!(output, Output::Reply { .. });

@@ -42,11 +42,13 @@ use crate::base::time::{Instant, WallSeconds};
 /// Divisor for the size of a chunk. A batch that would make a chunk larger than 1/`CHUNK_DIVISOR` of the log, in bytes or in
 /// time, begins a new chunk.
 const CHUNK_DIVISOR: u32 = 512;
-/// Divisor for small chunks, of up to [`SMALL_CHUNK_BYTES`] and [`CLOCK_SKEW_SECONDS_MAX`] seconds. They may take 1/`SMALL_CHUNK_DIVISOR`
+/// Divisor for small chunks, of up to [`SMALL_CHUNK_BYTES`] and [`SMALL_CHUNK_SECONDS`]. They may take 1/`SMALL_CHUNK_DIVISOR`
 /// of the log, so that a short log does not get one chunk for each batch.
 const SMALL_CHUNK_DIVISOR: u32 = 16;
 /// Size up to which a chunk counts as small.
 const SMALL_CHUNK_BYTES: u64 = 16 * 1024;
+/// Time span up to which a chunk counts as small.
+const SMALL_CHUNK_SECONDS: u64 = CLOCK_SKEW_SECONDS_MAX;
 /// Number of seconds by which two clocks may differ although both are right.
 const CLOCK_SKEW_SECONDS_MAX: u64 = 60;
 
@@ -121,8 +123,8 @@ struct Chunk {
     /// Offset after its last record.
     end: Offset,
     bytes: u64,
-    /// Timestamp of its first batch. If timestamps fall right after this chunk, it holds the timestamp of the chunk's last batch
-    /// instead, so that the peak is remembered.
+    /// Timestamp of its first batch, except at a *peak*: if the next timestamp in the log is lower than that of this chunk's last
+    /// batch, this field has the timestamp of that last batch.
     #[serde(rename = "began")]
     first_timestamp: WallSeconds,
     /// Time at which its last record was written, if known.
@@ -189,7 +191,7 @@ impl Chunks {
             Some(oldest_timestamp) => seconds_ahead(self.last_timestamp, oldest_timestamp),
             None => 0,
         };
-        let span_seconds_max = chunk_limit(log_span_seconds, CLOCK_SKEW_SECONDS_MAX);
+        let span_seconds_max = chunk_limit(log_span_seconds, SMALL_CHUNK_SECONDS);
         let can_merge = |last_chunk: &Chunk| {
             let span_seconds = timestamp.unix().abs_diff(last_chunk.first_timestamp.unix());
             let has_same_clock = !has_timestamp_fallen && last_chunk.contradicted_by == contradicted_by;
@@ -265,6 +267,7 @@ impl Chunks {
         let previous_newest_timestamp = self.newest_timestamp;
         self.chunks.reserve_exact(later_chunks.chunks.len());
         for mut chunk in later_chunks.chunks.iter().copied() {
+            // `later_chunks` has not seen the earlier timestamps, which may contradict its own.
             let is_contradicted = is_far_ahead(previous_newest_timestamp, chunk.last_written_at);
             if is_contradicted {
                 let earlier_contradiction = self.lowest_contradiction(chunk.last_written_at);
@@ -307,11 +310,8 @@ impl Chunks {
     /// Returns the timestamp for a batch that is written now. It is lower than the last one only if a clock was wrong.
     pub(crate) fn next_timestamp(&self, wall_clock_time: Option<WallSeconds>) -> WallSeconds {
         let Some(wall_clock_time) = wall_clock_time else { return WallSeconds::UNKNOWN };
-        if is_far_ahead(self.last_timestamp, wall_clock_time) {
-            wall_clock_time
-        } else {
-            wall_clock_time.max(self.last_timestamp)
-        }
+        let was_clock_wrong = is_far_ahead(self.last_timestamp, wall_clock_time);
+        if was_clock_wrong { wall_clock_time } else { wall_clock_time.max(self.last_timestamp) }
     }
 
     /// Returns the timestamp of the last batch that has one.
@@ -319,8 +319,9 @@ impl Chunks {
         self.last_timestamp
     }
 
-    /// Returns a part of the log in which timestamps never decrease. The first batch that may have been written at or after `time`
-    /// is in that part, or follows it.
+    /// Narrows down the search for the first batch that may have been written at or after `time`.
+    ///
+    /// That batch is in the returned range, or follows it. Timestamps never decrease within the range.
     ///
     /// A timestamp that is missing, or below an earlier one, does not show that its batch was written before `time`.
     pub(crate) fn search_by_timestamp(&self, time: WallSeconds) -> Range<Offset> {
@@ -414,7 +415,9 @@ impl Chunks {
                 Some(plausible_chunk) => plausible_chunk.last_written_at,
                 None => WallSeconds::UNKNOWN,
             };
-            if !inputs.meets_retention_size(remaining_bytes) && !inputs.is_expired(chunk, written_at) {
+            let should_delete =
+                inputs.meets_retention_size(remaining_bytes) || inputs.is_expired(chunk, written_at);
+            if !should_delete {
                 break;
             }
             new_start = Some(chunk.end);
@@ -423,9 +426,9 @@ impl Chunks {
     }
 }
 
-/// Returns how much of a log of this size, in bytes or seconds, one chunk may have.
+/// Returns the maximum size of a chunk in a log of `log_size`. All sizes are in the same unit: bytes or seconds.
 ///
-/// A chunk of up to `small_chunk_max` may be a larger part of the log.
+/// A chunk of up to `small_chunk_max` may be a larger fraction of the log.
 fn chunk_limit(log_size: u64, small_chunk_max: u64) -> u64 {
     let regular_limit = log_size / u64::from(CHUNK_DIVISOR);
     let small_limit = (log_size / u64::from(SMALL_CHUNK_DIVISOR)).min(small_chunk_max);

@@ -149,7 +149,7 @@ pub struct Swim {
     broadcasts: BroadcastQueue,
     /// The gossip timer, and the buffers for outgoing datagrams.
     sender: Sender,
-    /// This member's own record.
+    /// The state of this member itself, including the record that it publishes.
     own: LocalMember,
     probing: Probing,
     /// State of anti-entropy.
@@ -158,7 +158,9 @@ pub struct Swim {
     rate_limit: RateLimit,
     /// Indirect probes on behalf of other members.
     relays: Relays,
+    /// Pings of all members after a mass failure.
     roll_call: RollCall,
+    /// Pings of dead members, to merge the sides of a network partition.
     healing: Healing,
     joining: Joining,
     /// `None` unless this member is announcing that it leaves.
@@ -401,7 +403,7 @@ impl Swim {
         self.config.timing.period
     }
 
-    /// Checks whether this member has left or was fenced, and so sends nothing.
+    /// Checks whether this member has left, or was fenced after it lost an ID conflict. It then sends nothing.
     fn has_stopped(&self) -> bool {
         matches!(self.lifecycle, Lifecycle::Gone | Lifecycle::Fenced)
     }
@@ -416,12 +418,13 @@ impl Swim {
     /// without being processed, so timeouts that expired during the stall prove nothing.
     fn advance_time(&mut self, now: Instant) {
         assert!(now >= self.now, "time went back from {} to {now}", self.now);
-        // Lateness up to the previous step was already checked in that step, so it does not count again.
-        let due = self.next_deadline.map(|due| due.max(self.now));
+        let previous_step_at = self.now;
         self.now = now;
-        let Some(due) = due else { return };
-        let lateness = now.saturating_since(due);
-        if lateness > (self.period() / 2).max(STALL_MIN) {
+        let Some(deadline) = self.next_deadline else { return };
+        // Lateness up to the previous step was already checked in that step, so it does not count again.
+        let lateness = now.saturating_since(deadline.max(previous_step_at));
+        let stall_threshold = (self.period() / 2).max(STALL_MIN);
+        if lateness > stall_threshold {
             self.recover_from_stall(lateness);
         }
     }
@@ -462,7 +465,7 @@ impl Swim {
             "only the probe has changed"
         );
         debug_assert!(self.sender.is_queue_marked_empty(), "there was no news before the step either");
-        // Accused members are notified on the gossip timer, so it must already be running.
+        // An *accusation* tells a member that a peer's table has it as dead. The gossip timer sends them, so it must be running.
         debug_assert!(
             !self.syncing.has_queued_accusations() || self.sender.deadline().is_some(),
             "the accused are told"

@@ -34,10 +34,14 @@ thread_local! {
 pub(super) struct Context {
     /// What all hosts share: the seed, the network, the active faults and the checkers.
     pub(super) site: Site,
+    /// Records the events of the run, and knows which host's code is running.
     pub(super) journal: Arc<Journal>,
+    /// The messages in flight between hosts.
     pub(super) messages: Messages,
+    /// The simulated TCP connections.
     pub(super) connections: Connections,
-    /// The limits of the state machines, by log index. During random faults, the history for watches may have a lower limit.
+    /// The limits of the state machines, by the log index from which they apply. During random faults, a node may keep fewer
+    /// changes for watches.
     pub(super) limits: Arc<Mutex<LimitsByIndex>>,
     /// Compares the state machines of the nodes, to detect divergence.
     pub(super) replicas: Replicas,
@@ -121,12 +125,13 @@ impl Context {
             .map(|kernel| kernel.id)
     }
 
-    /// Returns the host that a process on `caller_host` reaches at an address.
+    /// Returns the host that a process on `caller_host` reaches at `ip`.
     pub(super) fn host_at(&self, caller_host: u64, ip: IpAddr) -> Option<u64> {
         if ip.is_loopback() || ip.is_unspecified() {
             return Some(caller_host);
         }
-        (0..=self.host_count()).find(|host| ip_address(*host) == ip)
+        let last_host = self.host_count();
+        (0..=last_host).find(|host| ip_address(*host) == ip)
     }
 
     /// Resolves the name of a host, or parses an IP address.
@@ -151,7 +156,7 @@ impl Context {
         // The scheduler pauses a process by not running it, so this gate stays open.
         let pause_gate = PauseGate::default();
         let environment = self.site.network.environment(Host(host), port, seed, pause_gate)?;
-        Ok(Environment { resolver: Arc::new(HostResolver(Arc::clone(self))), ..environment })
+        Ok(Environment { resolver: Arc::new(HostResolver { context: Arc::clone(self) }), ..environment })
     }
 
     /// Opens a client of the cluster on the host whose code is running. It authenticates as `caller`.
@@ -180,11 +185,14 @@ pub(super) fn credentials(caller: Caller) -> Credentials {
 }
 
 /// Resolves the names of all hosts for a QUIC endpoint.
-struct HostResolver(Arc<Context>);
+struct HostResolver {
+    context: Arc<Context>,
+}
 
 impl Resolver for HostResolver {
     fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
-        let lookup_result = self.0.resolve(name.host()).map(|ip| vec![SocketAddr::new(ip, name.port())]);
+        let lookup_result =
+            self.context.resolve(name.host()).map(|ip| vec![SocketAddr::new(ip, name.port())]);
         Box::pin(core::future::ready(lookup_result))
     }
 }

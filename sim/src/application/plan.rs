@@ -68,7 +68,7 @@ pub(super) struct Plan {
     /// Version of the file format.
     format: u64,
     pub(super) seed: u64,
-    /// Number of the hosts that the simulation was created with.
+    /// Number of hosts that the simulation was created with. Their IDs are 1 to `hosts`.
     hosts: u64,
     /// Names of the hosts that the test has added, in the order of their IDs, which begin at `hosts + 1`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -76,7 +76,7 @@ pub(super) struct Plan {
     /// Maximum number of changes that a node keeps for watches during the random faults. `None` keeps the default limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) history: Option<NonZeroU16>,
-    /// Each fault with its ID, its start and its end.
+    /// The faults. A [`Window`] is a fault with its ID and the times at which it begins and ends.
     pub(super) faults: Vec<Window>,
 }
 
@@ -164,6 +164,8 @@ impl Plan {
     }
 
     /// Returns the name of an actor as the subject of a message, such as "host 2" or "the test".
+    ///
+    /// An actor is identified by its [`Lane`], which is its row in the timeline.
     pub(super) fn name_of(&self, actor: Lane) -> String {
         match actor {
             Lane::Application(host) | Lane::Node(host) => match self.added_host_name(host) {
@@ -186,7 +188,7 @@ impl Plan {
         lane.to_string()
     }
 
-    /// Describes a fault. Its `Display` calls every host a node, so this puts in the names of the added hosts.
+    /// Describes a fault. Its `Display` prints every host as "node N", which this replaces by the name of an added host.
     pub(super) fn describe_fault(&self, fault: &Fault) -> String {
         // The trailing space makes sure that a delimiter follows each number, so that "node 1" does not match "node 12".
         let mut text = format!("{fault} ");
@@ -237,7 +239,9 @@ fn describe_invalid_fault(window: &Window, host_count: u64) -> Option<String> {
     if ends < begins {
         return Some("ends before it begins".to_owned());
     }
-    if !fault.has_valid_parameters() || is_scripted(window) {
+    // A plan has only random faults.
+    let is_id_too_high = is_scripted(window);
+    if !fault.has_valid_parameters() || is_id_too_high {
         return Some("has a number that is out of range".to_owned());
     }
     None
@@ -255,6 +259,7 @@ impl Shrink for Plan {
     }
 }
 
+/// A step of shrinking that always applies: it returns to the default limit of the changes that are kept for watches.
 fn without_history_limit(plan: &Plan) -> Option<Plan> {
     Some(Plan { history: None, ..plan.clone() })
 }

@@ -87,8 +87,9 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
 pub async fn warn_of_problems(path: &Path) {
     let Ok(node_file) = NodeFile::read(path) else { return };
     let Ok(credentials) = node_file.runnable.tls.files().read() else { return };
-    // The lookups have no time limit of their own, so that slow DNS yields no findings instead of problems.
-    let dns_check = check_dns_names(&node_file, Duration::MAX);
+    // A lookup that times out would be a problem. So the timeout applies to the whole check, which then has no findings.
+    let no_time_limit = Duration::MAX;
+    let dns_check = check_dns_names(&node_file, no_time_limit);
     let dns_findings = timeout(SLOW_LOOKUP_THRESHOLD, dns_check).await.unwrap_or_default();
     for Finding { subject, result } in check_host(&node_file, Ok(credentials)).into_iter().chain(dns_findings)
     {
@@ -100,6 +101,7 @@ pub async fn warn_of_problems(path: &Path) {
 
 /// Checks the certificate, the ports, the data directory and the CA.
 fn check_host(node_file: &NodeFile, credentials: Result<Credentials, NodeFileError>) -> Vec<Finding> {
+    // `runnable` has the address and the paths that the node starts with, after defaults are applied.
     let NodeFile { settings, runnable, authority: authority_dir, .. } = node_file;
     let certificate_result = match &credentials {
         Ok(credentials) => check_certificate(node_file, credentials),
@@ -108,7 +110,7 @@ fn check_host(node_file: &NodeFile, credentials: Result<Credentials, NodeFileErr
     let mut findings =
         vec![Finding::new(redact(&runnable.tls.cert.display().to_string()), certificate_result)];
     let credentials = credentials.ok();
-    // Only the certificate tells to which cluster the data must belong.
+    // The data must belong to the cluster that the certificate names, so its state is unknown without a certificate.
     let data_state =
         credentials.as_ref().map(|credentials| node_file.data_state(&credentials.identity().cluster));
     let check_port = |address: SocketAddr, bind: fn(SocketAddr) -> std::io::Result<()>| match bind(address) {
@@ -162,13 +164,14 @@ fn check_authority(directory: &Path, node_credentials: &Credentials) -> Result<(
     let authority = Authority::read(directory).map_err(|error| error.to_string())?;
     let test_credentials =
         authority.issue(node_credentials.identity().clone()).map_err(|error| error.to_string())?;
+    // Verifies the new certificate against the CAs that the node trusts.
     test_credentials.trusted_by(node_credentials).map_err(|error| error.to_string())?;
     Ok(())
 }
 
 /// Binds a UDP socket as a node does, and closes it again.
 fn bind_udp(address: SocketAddr) -> std::io::Result<()> {
-    Environment::system(address)?;
+    let _environment_with_socket = Environment::system(address)?;
     Ok(())
 }
 
@@ -277,14 +280,15 @@ fn check_advertise_address(node_file: &NodeFile) -> Result<(), String> {
     // Rejects wildcard, multicast and broadcast addresses.
     check_address(address)?;
     let has_remote_peers = !settings.peers.iter().all(PeerName::is_local);
-    if address.is_local() && has_remote_peers {
+    let advertises_loopback = address.is_local();
+    if advertises_loopback && has_remote_peers {
         return Err(
             "other hosts cannot reach this node at a loopback address: use a name or an address of this host"
                 .to_owned(),
         );
     }
     let is_dns_name = address.has_name();
-    let is_remote_ip_address = !is_dns_name && !address.is_local();
+    let is_remote_ip_address = !is_dns_name && !advertises_loopback;
     if settings.bind_address.ip().is_loopback() && is_remote_ip_address {
         return Err("the node listens only on a loopback address: change bind_address".to_owned());
     }

@@ -87,7 +87,7 @@ pub async fn run(options: &Options) -> Result<ExitCode, Failure> {
 }
 
 async fn run_node(options: &Options) -> Result<(), RunError> {
-    // Starts the thread that prints the node's events.
+    // Starts the thread that writes the queued event lines to standard output.
     EVENTS.start(&std::io::stdout())?;
     let mut stop_signals =
         Signals::listen(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
@@ -95,13 +95,13 @@ async fn run_node(options: &Options) -> Result<(), RunError> {
     // Waits while the `hold` file exists and, with `--join`, until the node is set up.
     tokio::select! {
         biased;
-        prepare_result = options.unattended.prepare(&options.config) => {
-            prepare_result.map_err(RunError::Permanent)?;
+        wait_result = options.unattended.prepare(&options.config) => {
+            wait_result.map_err(RunError::Permanent)?;
         }
         _ = stop_signals.next() => return Ok(()),
     }
     let mut node_file = crate::file::read(&options.config).map_err(RunError::Permanent)?;
-    // With `--found`, the node bootstraps a new cluster.
+    // To *found* a cluster is to bootstrap it. `--found` forces that.
     node_file.founds = options.found;
     if let Some(directory) = &options.authority {
         if !Authority::exists(directory) {
@@ -131,6 +131,7 @@ async fn run_node(options: &Options) -> Result<(), RunError> {
     if !options.json {
         print_line(&format!("node {node_id} listens on {bind_address}, and advertises {advertise_address}"));
     }
+    // The supervisor is systemd. Without it, the notifications have no effect.
     let supervisor = Supervisor::connect();
     supervisor.notify_ready();
     tokio::spawn(dump_recording_on_signal(dump_signal, node.recorder().cloned()));
@@ -161,12 +162,12 @@ async fn run_node(options: &Options) -> Result<(), RunError> {
 }
 
 /// Makes the flight recorder write its recording to a file on each SIGUSR1.
-async fn dump_recording_on_signal(mut dump_signal: Signal, recorder: Option<Trigger>) {
+async fn dump_recording_on_signal(mut dump_signal: Signal, recorder_trigger: Option<Trigger>) {
     while dump_signal.recv().await.is_some() {
-        match &recorder {
-            Some(recorder) => {
+        match &recorder_trigger {
+            Some(trigger) => {
                 // The recorder logs the result itself.
-                let _ = recorder.write().await;
+                let _ = trigger.write().await;
             }
             None => {
                 tracing::warn!(

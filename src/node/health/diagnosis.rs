@@ -9,7 +9,7 @@
 //!
 //! With the default timeouts, a peer that is unreachable, does not answer or lags is reported after 10 s, blocked gossip after
 //! 15 protocol periods, and an unready node after a minute. A disk is slow after three writes of more than 250 ms, and hung
-//! after 4 s.
+//! (or *stalled*) once a write has taken 4 s.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -56,7 +56,7 @@ pub(in crate::node) struct Diagnosis {
     peers: SortedMap<NodeId, Symptoms>,
     /// Reviews since the node was last ready.
     unready_reviews: u32,
-    /// For each suspended member, the reviews since the one that first found it suspended.
+    /// For each member that is suspended because of a damaged disk, the number of reviews since it was first found suspended.
     suspended_reviews: SortedMap<NodeId, u32>,
     /// The problems that the last review has found.
     problems: Vec<Problem>,
@@ -75,6 +75,7 @@ struct Symptoms {
     /// Reviews with a message, but without a connection. They need not be consecutive, but a long silence resets them.
     one_way_reviews: u32,
     gossip_silence: Option<GossipSilence>,
+    /// `Some` while this node leads, and the peer is a follower that lags.
     missing_index: Option<MissingIndex>,
 }
 
@@ -142,7 +143,7 @@ impl Diagnosis {
         self.next_review_at <= cx.now
     }
 
-    /// Updates the problems, and reports the changes. Other parts have found `other_problems`.
+    /// Updates the problems, and reports the changes. Other parts of the node have found `other_problems`.
     pub(in crate::node) fn review(
         &mut self,
         cx: &mut Context,
@@ -215,6 +216,7 @@ impl Diagnosis {
 
     fn observe_peers(&mut self, cx: &mut Context) {
         let connected_nodes = cx.links.connected_nodes();
+        // A temporary peer is a node that was dialed because it has sent a message with its address.
         let mut peers: BTreeSet<NodeId> = cx
             .other_members()
             .chain(cx.links.temporary_peer_ids())
@@ -237,7 +239,7 @@ impl Diagnosis {
                     symptoms.record_gossip_silence(member.record.address, cx.now);
                 }
             }
-            if symptoms.connected_reviews > 0 && symptoms.silent_reviews >= PROBE_AFTER_REVIEWS {
+            if symptoms.has_usable_connection() && symptoms.silent_reviews >= PROBE_AFTER_REVIEWS {
                 send_probe(cx, node);
             }
         }
@@ -252,7 +254,7 @@ impl Diagnosis {
         for Progress { node, matched, .. } in raft.progress() {
             let Some(symptoms) = self.peers.get_mut(&node) else { continue };
             let is_responsive =
-                symptoms.connected_reviews > 0 && symptoms.silent_reviews <= PROBE_AFTER_REVIEWS;
+                symptoms.has_usable_connection() && symptoms.silent_reviews <= PROBE_AFTER_REVIEWS;
             // A follower that has reached the index it lacked is measured against the current commit index.
             let MissingIndex { index, reviews } = match symptoms.missing_index {
                 Some(missing_index) if matched < missing_index.index => missing_index,
@@ -277,6 +279,12 @@ fn problem_key(problem: &Problem) -> ProblemKey {
 }
 
 impl Symptoms {
+    /// Returns whether the last review has found this node connected to the peer, and able to send.
+    fn has_usable_connection(&self) -> bool {
+        self.connected_reviews > 0
+    }
+
+    /// Updates the streaks for one review.
     fn observe(&mut self, is_connected: bool, can_send: bool) {
         let extend_streak =
             |reviews: u32, is_present: bool| if is_present { reviews.saturating_add(1) } else { 0 };
@@ -324,11 +332,13 @@ impl Symptoms {
     fn gossip_problem(&self, cx: &Context, node: NodeId) -> Option<Problem> {
         let GossipSilence { address, since } = self.gossip_silence?;
         let gossip = cx.config.gossip.as_ref()?;
-        let is_responsive =
+        let do_other_messages_arrive =
             self.connected_reviews >= PROBLEM_AFTER_REVIEWS && self.silent_reviews < PROBLEM_AFTER_REVIEWS;
-        let has_timed_out =
-            || since + gossip.timing.period.saturating_mul(GOSSIP_BLOCKED_AFTER_PERIODS) <= cx.now;
-        (is_responsive && has_timed_out()).then_some(Problem::GossipBlocked { node, address })
+        if !do_other_messages_arrive {
+            return None;
+        }
+        let blocked_at = since + gossip.timing.period.saturating_mul(GOSSIP_BLOCKED_AFTER_PERIODS);
+        (blocked_at <= cx.now).then_some(Problem::GossipBlocked { node, address })
     }
 
     fn lag_problem(&self, cx: &Context, node: NodeId) -> Option<Problem> {

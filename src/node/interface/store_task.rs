@@ -20,6 +20,7 @@ pub struct StoreTask {
     pub(super) operation: StoreOperation,
     /// Number of tasks other than reads that the node has issued before this one. It shows whether the task runs in order.
     pub(super) preceding_non_read_count: u64,
+    /// Identifies the task, and returns to the node with the result. Its `issuer` is the state that the node shares with its tasks.
     pub(super) receipt: Receipt,
 }
 
@@ -31,7 +32,8 @@ pub(crate) enum StoreOperation {
         id: ReadId,
         read: Read,
     },
-    /// Saves a snapshot. Once the node knows that the store has a [saver](super::storage::SnapshotSaver), it uses a job instead.
+    /// Saves a snapshot. Once the node knows that the store has a [saver](super::storage::SnapshotSaver), which works
+    /// concurrently with writes, the node saves in a background job instead.
     Save(Snapshot),
     /// Scrubs or repairs records, or measures the space for them.
     Upkeep(Upkeep),
@@ -65,6 +67,7 @@ impl StoreTask {
     fn run_erased(mut self, storage: &mut dyn Storage) -> NodeInput {
         let is_in_order = self.receipt.issuer.begin_task(self.preceding_non_read_count, self.is_read());
         let mut task_report = TaskReport { is_out_of_order: !is_in_order, ..self.receipt.task_report };
+        // The guard turns a panic into an error, and rejects all operations once the store has failed.
         let store_guard = &self.receipt.issuer.store_guard;
         let result = self.receipt.while_running(|| {
             if matches!(self.operation, StoreOperation::Finish) {
@@ -72,6 +75,7 @@ impl StoreTask {
                 return Ok(None);
             }
             store_guard.perform(|| {
+                // Only the first task takes the snapshot saver from the store. Later ones learn whether there is one.
                 task_report.has_saver = store_guard.detach_saver(storage);
                 self.call_store(storage, &mut task_report)
             })
@@ -137,7 +141,8 @@ impl StoreTask {
         Input::WriteFailed { id, reason: error.to_string() }
     }
 
-    /// Unpacks the task for a [`Disk`](crate::driver::Disk), which reports a result as an [`Input`] and does its own maintenance.
+    /// Unpacks the task for a driver's [`Disk`](crate::driver::Disk), which runs the operation itself, reports the result as an
+    /// [`Input`], and does its own maintenance.
     ///
     /// The returned input has only the receipt: it tells the node that the task itself will deliver no result.
     #[cfg(feature = "driver-core")]

@@ -1,4 +1,6 @@
 //! Changes the access policy, ends sessions, and answers requests about both.
+//!
+//! `cx.access` is the *logged policy*: the applied policy, plus the changes that are in the log but not applied yet.
 
 use std::sync::Arc;
 
@@ -101,12 +103,14 @@ impl Core<'_> {
         } else {
             cx.metadata().feature_level() >= required_level
         };
-        // A raise of the level may be in the log, or about to be appended. The operator should then retry.
+        // A new leader has not applied its voting decisions until it has applied all entries of earlier leaders, which may
+        // raise the level. A new cluster may be about to append a raise. In both cases the operator should retry.
         let may_have_unapplied_level =
             !cx.has_applied_voting_decisions() || is_raising_initial_feature_level(cx);
-        let is_busy = cx.access.in_flight() >= PENDING_CHANGES_MAX || self.state.leaving.rejects_commands();
+        let has_too_many_changes = cx.access.in_flight() >= PENDING_CHANGES_MAX;
+        let is_shutting_down = self.state.leaving.rejects_commands();
         let may_reach_level_soon = may_have_unapplied_level && !has_level;
-        if is_busy || may_reach_level_soon {
+        if has_too_many_changes || is_shutting_down || may_reach_level_soon {
             return Err(cx.rejection_reply(Rejection::Busy));
         }
         if !has_level {
@@ -146,6 +150,7 @@ impl Core<'_> {
             AccessQuery::Sessions(selector, first_session) => AccessAnswer::Sessions(
                 cluster_state.session_table().page(*selector, *first_session, cx.cluster_time()),
             ),
+            // Asks whether a caller has recently used this name or certificate, to warn of a typo in a revocation.
             AccessQuery::HasSeen(name_or_certificate) => {
                 let has_session = match name_or_certificate {
                     Revocation::Name(name) => cluster_state.session_table().owners.session_count(name) > 0,

@@ -23,6 +23,9 @@ pub(crate) const VIRTUAL_NODES: u32 = 128;
 /// Maximum number of points of one node.
 const POINTS_MAX: u64 = 1 << 20;
 
+/// Minimum average number of points in a cell of the lookup table.
+const POINTS_PER_CELL_MIN: usize = 4;
+
 /// The value 1 in permille.
 const PERMILLE_ONE: u128 = 1000;
 
@@ -309,8 +312,10 @@ impl HashRing {
         // Nodes whose rack already has a replica. They get the replicas that are left when every rack has one.
         let fallbacks_max = replica_count - chosen_max;
         let mut fallbacks: Vec<u32> = Vec::with_capacity(fallbacks_max);
-        let (before, after) = self.compact_points.split_at(self.next_point_index(hash::place(key)));
-        for CompactPoint { node_index, .. } in after.iter().chain(before) {
+        let position = hash::place(key);
+        let (before, after) = self.compact_points.split_at(self.next_point_index(position));
+        let clockwise = after.iter().chain(before);
+        for CompactPoint { node_index, .. } in clockwise {
             if chosen.len() + fallbacks.len() == replica_count {
                 break;
             }
@@ -387,6 +392,7 @@ impl HashRing {
         }
         let mut capacities = self.capacities(to_u64(keys.len()), slack_permille);
         let mut key_order: Vec<usize> = (0..keys.len()).collect();
+        // By position on the ring. The key and its index break ties.
         key_order.sort_by_key(|key_index| (hash::place(keys[*key_index]), keys[*key_index], *key_index));
         // The node index for each key. The loop overwrites every element.
         let mut owners: Vec<u32> = vec![0; keys.len()];
@@ -424,6 +430,7 @@ impl HashRing {
         self.id_by_index.get(to_usize(node_index)).map(|id| &**id)
     }
 
+    /// Returns whether a node is in the rack of one of the `chosen` nodes. A node shares a rack with itself.
     fn shares_rack(&self, node_index: u32, chosen: &[u32]) -> bool {
         chosen
             .iter()
@@ -527,8 +534,8 @@ impl HashRing {
         self.rebuild_racks();
         let id_or_empty = |node: &Option<RingNode>| node.as_ref().map_or("", |node| &node.id).into();
         self.id_by_index = self.nodes.iter().map(id_or_empty).collect();
-        // The number of cells is a power of two: at most a quarter of the number of points, but at least 1.
-        let cell_count_max = (self.points.len() / 4).max(1);
+        // The number of cells is the highest power of two up to this maximum.
+        let cell_count_max = (self.points.len() / POINTS_PER_CELL_MIN).max(1);
         self.cell_bits = cell_count_max.ilog2();
         self.compact_points.clear();
         self.compact_points.extend(self.points.iter().map(|point| CompactPoint {

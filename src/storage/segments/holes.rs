@@ -16,19 +16,18 @@ use crate::storage::folder::is_bad_block;
 impl SegmentLog {
     /// Replaces the segments that have holes, oldest first.
     ///
-    /// Stops at one that is still needed, and starts to empty it if possible.
+    /// Stops at the first segment that is still needed, and starts to move its live batches if possible.
     pub(super) fn replace_segments_with_holes(&mut self) -> io::Result<()> {
-        // A replay needs a state record after each gap, and a crash may have left the current segment without one.
+        // A replay needs a record with the Raft state after each gap. A crash may have left the current segment without one.
         if self.current.lacks_state() {
             return Ok(());
         }
         while self.mover.is_idle()
             && let Some(segment_number) = self.scrub.next_to_replace()
         {
-            // The replacement has to wait for a snapshot, or for the next segment.
-            if self.has_uncompacted_entries_up_to(segment_number)
-                || segment_number == self.current.header.number
-            {
+            let must_wait_for_snapshot = self.has_uncompacted_entries_up_to(segment_number);
+            let is_current_segment = segment_number == self.current.header.number;
+            if must_wait_for_snapshot || is_current_segment {
                 break;
             }
             if self.index.is_in_use(segment_number) {
@@ -68,6 +67,7 @@ impl SegmentLog {
                 tracing::warn!(%error, "the scrub cannot read {}", gap::file_name(segment_number));
                 return Ok(());
             }
+            // The file is missing or damaged.
             Ok(None) | Err(_) => {}
         }
         tracing::error!(
@@ -84,18 +84,19 @@ impl SegmentLog {
         }
     }
 
-    /// Saves a gap for one of the full segments, and marks that segment as replaced.
+    /// Saves a gap for one of the closed segments, and marks that segment as replaced.
     fn write_gap(&mut self, segment_number: u64) -> io::Result<()> {
         let list_position = self.full_segments.partition_point(|segment| segment.number < segment_number);
+        // For each partition, the offset after its last live batch in the earlier segments.
         let mut live_ends = SortedMap::new();
         for (partition, extent) in self.index.all_extents() {
-            // The extents of a partition are in the order of their offsets, so its highest end is inserted last.
+            // An extent is a run of batches in one segment. They come in the order of their offsets, so the highest end is last.
             if extent.segment < segment_number {
                 live_ends.insert(partition, extent.end);
             }
         }
         let gap = Gap {
-            // If the previous segment was released, a replay has no end to compare with this one.
+            // A byte offset that a replay verifies. 0 means that the previous segment was released, so there is none.
             previous_end: self.segment_info(segment_number - 1).map_or(0, |previous| previous.end),
             highest_index: self.full_segments[list_position].highest_index,
             live_ends,

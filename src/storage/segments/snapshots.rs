@@ -8,6 +8,8 @@
 //!
 //! A file is written under another name, synced, and then renamed. So a file with the name of a snapshot is
 //! complete. The log records which snapshot is the current one.
+//!
+//! The background [scrub](super::scrub) verifies the checksum of the current snapshot in steps. One such pass is a *check*.
 
 use core::fmt;
 use std::io;
@@ -92,11 +94,8 @@ impl SnapshotFiles {
 
     /// Begins to verify the current snapshot, if there is one.
     pub(super) fn begin_check(&self) -> Option<SnapshotCheck> {
-        lock(&self.snapshot_status).current.map(|position| SnapshotCheck {
-            position,
-            hashed_bytes: 0,
-            hasher: Box::default(),
-        })
+        let position = lock(&self.snapshot_status).current?;
+        Some(SnapshotCheck { position, hashed_bytes: 0, hasher: Box::default() })
     }
 
     /// Verifies the next part of the snapshot, and adds the findings to `report`.
@@ -138,15 +137,17 @@ impl SnapshotFiles {
         report: &mut Scrubbed,
     ) -> io::Result<CheckOutcome> {
         let file = self.folder.open(name)?;
-        // A file that is shorter than its header is damaged.
-        let Some(state_length) = file.length()?.checked_sub(to_u64(SNAPSHOT_HEADER_BYTES)) else {
+        let file_length = file.length()?;
+        let header_length = to_u64(SNAPSHOT_HEADER_BYTES);
+        if file_length < header_length {
             return Ok(CheckOutcome::Damaged);
-        };
+        }
+        let state_length = file_length - header_length;
         let step_end = state_length.min(check.hashed_bytes + CHECK_STEP_BYTES);
         let mut buffer = Vec::new();
         while check.hashed_bytes < step_end {
             buffer.resize(to_usize(step_end - check.hashed_bytes).min(IO_CHUNK_BYTES), 0);
-            file.read(to_u64(SNAPSHOT_HEADER_BYTES) + check.hashed_bytes, &mut buffer)?;
+            file.read(header_length + check.hashed_bytes, &mut buffer)?;
             check.hasher.update(&buffer);
             check.hashed_bytes += to_u64(buffer.len());
             report.bytes += to_u64(buffer.len());
@@ -185,7 +186,7 @@ impl SnapshotFiles {
     pub(super) fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
         let result = self.write_freeing_spares(snapshot);
         if result.is_err() {
-            // After a full disk, the node retries only when `recheck_space` finds this much space, whatever caused the failure.
+            // The size is recorded for any error. A node that considers its disk full retries only when this much space is free.
             lock(&self.snapshot_status).failed_snapshot_bytes = Some(to_u64(snapshot.state.len()));
         }
         result
@@ -199,8 +200,7 @@ impl SnapshotFiles {
                 Err(error) if is_disk_full(&error) => error,
                 Err(error) => return Err(self.storage_error(&error)),
             };
-            // Only a snapshot allows deleted data to be released, so it is more important than the next
-            // segments.
+            // Only a snapshot allows the space of deleted data to be reclaimed, so it has priority over the spare files.
             let has_freed_spare =
                 self.spares.remove_one(&*self.folder).map_err(|error| self.storage_error(&error))?;
             if !has_freed_spare {

@@ -13,7 +13,7 @@ use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Checkers, Coordination, Exemption, Rule, newest_metadata};
 use crate::cluster::scenario::conditions::Trial;
-use crate::cluster::scenario::shape::Shape;
+use crate::cluster::scenario::shape::{DISABLED, Shape};
 
 impl Checkers {
     /// Describes a record that the consumer group has yet to process.
@@ -83,13 +83,12 @@ impl Checkers {
         if let Some(session) = self.coordination.as_ref().and_then(Coordination::unexpired_session) {
             return Err(format!("session {session} has not ended, although no client renews it"));
         }
-        // An interval of 0 disables a subsystem.
-        let has_gossip = shape.gossip_period > 0;
-        if has_gossip && let Some((observer, member)) = self.gossip.missing_live_view(running_nodes) {
+        if shape.has_gossip()
+            && let Some((observer, member)) = self.gossip.missing_live_view(running_nodes)
+        {
             return Err(format!("node {observer} does not hold node {member} live"));
         }
-        let has_partitions = shape.beat_interval > 0;
-        if !has_partitions {
+        if !shape.has_partitions() {
             return Ok(());
         }
         // After a forced recovery, the survivor must lead each partition of which it has a copy.
@@ -107,8 +106,8 @@ impl Checkers {
         if let Some(problem) = self.metadata.describe_unsettled(running_nodes, self.removed_nodes()) {
             return Some(problem);
         }
-        // `relieve_after` is the downtime after which the replicas of a node are replaced. 0 means never.
-        let replaces_replicas_automatically = shape.relieve_after > 0;
+        // `relieve_after` is the downtime after which the replicas of a node are replaced.
+        let replaces_replicas_automatically = shape.relieve_after != DISABLED;
         let always_has_space = |_partition, _node| true;
         if replaces_replicas_automatically
             && let Some(metadata) = self.metadata.newest()
@@ -123,7 +122,7 @@ impl Checkers {
         self.records.describe_unsettled(metadata, running_nodes)
     }
 
-    /// Returns a number that changes while a reassignment copies records.
+    /// Returns a number that changes while a reassignment copies records. It is 0 until there is metadata.
     pub(crate) fn reassignment_progress(&self) -> u64 {
         let Some(metadata) = newest_metadata(&self.replayed_log, &self.metadata) else { return 0 };
         self.records.reassignment_progress(metadata)
@@ -133,6 +132,7 @@ impl Checkers {
     ///
     /// That is the timeout of a blocked placement plan, or else that of a producer if the workload `may_produce` records.
     pub(crate) fn awaited_timeout(&self, may_produce: bool) -> Option<Duration> {
+        // A plan is a reassignment of the replicas of a partition.
         if self.metadata.has_blocked_plan(&self.removed_nodes().collect()) {
             // The controller waits for `plan_patience` before it cancels the plan, and as long again before it makes the next one.
             return Some(2 * controller::Settings::default().plan_patience);
@@ -142,7 +142,8 @@ impl Checkers {
 
     /// Describes a voter with a higher election priority than the leader. Only a run without faults is checked.
     pub fn overlooked_preferred_voter(&mut self, shape: &Shape) -> Option<String> {
-        if shape.trial != Some(Trial::Graceful) || !shape.has_priorities {
+        let is_fault_free = shape.trial == Some(Trial::Graceful);
+        if !is_fault_free || !shape.has_priorities {
             return None;
         }
         self.count_check(Rule::Leadership);
@@ -157,7 +158,9 @@ impl Checkers {
         self.request_replies.describe_overdue_request(nodes, self.now)
     }
 
-    /// Counts the liveness check of a run that has converged, and the exemption if a joining node could not reach the cluster.
+    /// Counts the liveness check of a run that has converged.
+    ///
+    /// Also counts an exemption from that check if a joining node was [stranded](Self::with_stranded_joiners).
     pub fn on_converged(&mut self, shape: &Shape, running_nodes: &BTreeSet<u64>) {
         self.count_check(Rule::Liveness);
         let lost_nodes: BTreeSet<u64> =

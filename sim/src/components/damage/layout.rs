@@ -1,4 +1,6 @@
 //! The file format of a segment log, as far as it is needed to place damage and to imitate an earlier release.
+//!
+//! A *record* here is the unit in which a segment is written: a header and a body. It is not a record of a partition.
 
 use core::ops::Range;
 
@@ -12,10 +14,11 @@ use crate::cluster::storage::folder::SimFolder;
 pub(super) const SEGMENT_PREFIX: &str = "log-";
 pub(super) const SEGMENT_HEADER_BYTES: usize = 44;
 pub(super) const RECORD_HEADER_BYTES: usize = 24;
+/// Byte offset of the first record in a segment.
 const FIRST_RECORD_OFFSET: usize = 4096;
 /// Each record starts at a multiple of this.
 pub(super) const RECORD_ALIGNMENT: usize = 8;
-/// The segment's number and salt in its header.
+/// Byte range of the segment's number and salt in its header.
 const NUMBER_AND_SALT: Range<usize> = 16..32;
 /// The reversed polynomial of CRC-32C.
 const CRC32C_POLYNOMIAL: u32 = 0x82F6_3B78;
@@ -26,6 +29,7 @@ const SERIAL_NUMBER: Range<usize> = 8..16;
 const PREVIOUS_CHECKSUM: Range<usize> = 16..20;
 const HEADER_CHECKSUM: Range<usize> = 20..RECORD_HEADER_BYTES;
 
+/// Lists the folder. Like the other functions here, it attaches to the folder as a new process.
 pub(super) fn file_names(folder: &SimFolder) -> Vec<String> {
     folder.attach().list().expect("the directory is readable")
 }
@@ -65,7 +69,8 @@ pub(super) fn record_ranges(segment: &[u8]) -> Vec<Range<usize>> {
         let body_length = to_usize(u32::from_le_bytes(*header.first_chunk().expect("a header has a length")));
         let end = offset + RECORD_HEADER_BYTES + body_length;
         let breaks_chain = previous_checksum.is_some_and(|checksum| checksum != &header[PREVIOUS_CHECKSUM]);
-        if body_length == 0 || end > segment.len() || breaks_chain {
+        let is_unwritten = body_length == 0;
+        if is_unwritten || end > segment.len() || breaks_chain {
             break;
         }
         previous_checksum = Some(&header[RECORD_CHECKSUM]);
@@ -90,11 +95,12 @@ pub(super) fn remove_seals(folder: &SimFolder) {
             if let Some(seal_offset) =
                 body.windows(seal_prefix.len()).position(|window| window == seal_prefix)
             {
-                // The first byte is the topic. With topic 1, the change is not a seal, and has no effect.
-                body[seal_offset] = 1;
+                // A seal begins with topic 0. With another topic, it is an ordinary high watermark, which has no effect.
+                let other_topic = 1;
+                body[seal_offset] = other_topic;
             }
             header[PREVIOUS_CHECKSUM].copy_from_slice(&previous_checksum);
-            // Both checksums begin with these 64-bit fields, so the previous checksum is padded.
+            // The input of both checksums begins with these fields. Each has 64 bits, so the previous checksum is padded.
             let padding = [0; 4];
             let common_fields =
                 [&number_and_salt[..], &record_offset, &header[SERIAL_NUMBER], &previous_checksum, &padding]
@@ -127,7 +133,7 @@ pub(super) fn crc32c(bytes: &[u8]) -> [u8; 4] {
     let mut crc = u32::MAX;
     for byte in bytes {
         crc ^= u32::from(*byte);
-        for _ in 0..8 {
+        for _ in 0..u8::BITS {
             crc = if crc & 1 == 1 { (crc >> 1) ^ CRC32C_POLYNOMIAL } else { crc >> 1 };
         }
     }

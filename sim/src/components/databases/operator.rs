@@ -29,6 +29,8 @@ use super::rows::{EMPTY_CHAIN, FIRST_VERSION, Summary, random_command};
 use crate::components::MarkCounts;
 use crate::kit::runtime::choice::{below, pick};
 
+/// What the wall clock may show at a forced recovery: 0 as if it was never set, or a later time.
+const RECOVERY_TIMES: [WallSeconds; 2] = [WallSeconds(0), WallSeconds(1_000_000)];
 /// The wall clock at every restore. It is later than at any forced recovery.
 const RESTORE_TIME: WallSeconds = WallSeconds(2_000_000);
 
@@ -37,6 +39,7 @@ const RESTORE_TIME: WallSeconds = WallSeconds(2_000_000);
 /// `host` is a [fork](Host::fork), so the cluster is not affected.
 pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut MarkCounts) {
     match rng.below(16) {
+        // 3 runs in 16 restore the backup of a state in memory instead.
         0 | 1 => return check_import(host, rng, marks),
         2 => return check_restore_empties_database(host, rng),
         _ => {}
@@ -46,11 +49,12 @@ pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut Ma
     host.disk.state().replace_tables(tables);
     let mut survivor = host.fork(rng);
     let durable_state = host.recover_log();
-    let wall_clock = WallSeconds(*pick(rng, &[0, 1_000_000]));
+    let wall_clock = *pick(rng, &RECOVERY_TIMES);
     let forced_recovery = durable_state.survive_at(host.id, wall_clock).expect("it is a member");
     survivor.write_log(&forced_recovery.batch);
     let mut interrupted_survivor = survivor.fork(rng);
     let recovery_result = complete_recovery(&mut survivor, rng, marks);
+    // The original host is verified as it was before the recovery.
     if let Err(error) = verify_database(&durable_state, &mut host.open_database().expect("it has been open"))
     {
         assert!(host.may_lack_state, "a node has lost its last whole state: {error}");
@@ -65,6 +69,7 @@ pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut Ma
     let expected_summary = recovery_result.expect("a verified node can continue alone");
     marks.add(Mark::Recovered, 1);
 
+    // The same recovery again, but the process may crash at one of its first changes to the disk.
     interrupted_survivor.disk.state().changes_until_crash = Some(rng.below(12));
     if let Err(error) = interrupted_survivor.start_node(rng, Instant::ORIGIN) {
         assert!(interrupted_survivor.disk.state().has_failed, "a survivor does not start: {error}");
@@ -72,6 +77,7 @@ pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut Ma
     let repeated_result = complete_recovery(&mut interrupted_survivor.fork(rng), rng, marks);
     assert_eq!(repeated_result, Ok(expected_summary), "an interruption changes a recovery");
 
+    // A backup of the original host, once restored, must lead to the same rows.
     let mut database = host.open_database().expect("it has been open");
     let backup = back_up(&mut host, &mut database);
     // The restore overwrites the database as it was before or after the recovery.
@@ -111,6 +117,7 @@ fn complete_recovery(
     marks: &mut MarkCounts,
 ) -> Result<Summary, StartError> {
     let commit_index = host.recover_log().hard_state.commit;
+    // Index of the last committed command that has changed the rows.
     let last_change_index = lock(&host.history).range(..=commit_index).next_back().map(|(index, _)| *index);
     let mut node = host.start_node(rng, Instant::ORIGIN)?;
     let rows = host.disk.after_power_loss().tables().rows;
@@ -197,7 +204,7 @@ fn restore_during_query(host: &Host, backup: &[u8]) -> Result<MemoryStorage, Bac
     host.disk.state().on_read = Some(Box::new(move || {
         sender.send(restore_into(&mut database, &owner, &owned_backup)).expect("the operator waits");
     }));
-    // `write` runs the query, whose read of a page calls `on_read`.
+    // `write` runs the query and encodes its answer. The query reads a page, which calls `on_read`.
     let answer = frozen_query.write();
     assert_eq!(answer, codec::encode(&Some(EMPTY_CHAIN)), "a restore changes an open view");
     receiver.try_recv().expect("the query has read a page")
@@ -232,7 +239,7 @@ fn check_restore_empties_database(mut host: Host, rng: &mut Stream) {
     }
 }
 
-/// Restores the backup of a state in memory into the database of the host.
+/// Checks an *import*: the backup of a state machine in memory is restored into the database of the host.
 fn check_import(mut host: Host, rng: &mut Stream, marks: &mut MarkCounts) {
     let initial_machine = host.in_memory_machine();
     let mut in_memory_machine = run_single_node_cluster(&mut host, initial_machine, rng);
@@ -265,10 +272,11 @@ fn run_single_node_cluster<M: StateMachine + Clone>(host: &mut Host, machine: M,
     let mut now = Instant::ORIGIN;
     let mut node =
         Node::start(config, Seed::new(rng.draw()), host.recover_log(), machine, now).expect("it is new");
+    let filler_bytes_max = 100;
     for request_number in 1..rng.between(20, 50) {
         now = now + Duration::from_millis(200);
         node.handle_timeout(now);
-        let request = Request::Propose(Proposal::Command(random_command(rng, 100)));
+        let request = Request::Propose(Proposal::Command(random_command(rng, filler_bytes_max)));
         let mut inputs = VecDeque::from([Input::Request {
             id: RequestId::new(request_number),
             from: Caller::Operator,

@@ -19,12 +19,12 @@ use crate::cluster::world::identities::node_id;
 use crate::cluster::world::names::Address;
 use crate::kit::faults::{FaultKind, Host, NetworkOutcome};
 use crate::kit::quic::clock::WALL_START_SECONDS;
-use crate::kit::runtime::{MICROSECOND, MILLISECOND, SECOND};
+use crate::kit::runtime::{MICROSECOND, SECOND};
 use crate::kit::trace::Record;
 use crate::reachable;
 
-/// Interval at which a node reads its wall clock, in nanoseconds.
-const WALL_CLOCK_INTERVAL: u64 = 10_000 * MILLISECOND;
+/// Interval at which a node reads its wall clock.
+const WALL_CLOCK_INTERVAL: u64 = 10 * SECOND;
 const REQUEST_TIMEOUT_MICROS: u64 = 5_000_000;
 /// Time that a name lookup or a refused connection takes.
 const LOCAL_DELAY_MICROS: u64 = 1000;
@@ -34,10 +34,7 @@ impl<A: Application> World<A> {
     pub(super) fn update_wall_clock(&mut self, node: u64, process_number: u64) {
         let now = self.now;
         let shape = &self.scenario.shape;
-        // An interval of 0 turns the feature off.
-        let has_gossip = shape.gossip_period > 0;
-        let has_partitions = shape.beat_interval > 0;
-        let needs_wall_clock = has_gossip || has_partitions;
+        let needs_wall_clock = shape.has_gossip() || shape.has_partitions();
         if !needs_wall_clock || !self.host(node).runs_process(process_number) {
             return;
         }
@@ -46,14 +43,14 @@ impl<A: Application> World<A> {
         self.pass_input(node, input);
     }
 
-    /// Returns the input with the time that the wall clock of a node shows, which is never before the Unix epoch.
+    /// Returns the input with the time that the wall clock of a node shows. A negative time is clamped to 0.
     pub(super) fn read_wall_clock(&mut self, node: u64) -> Input {
         let true_seconds = i64::try_from(WALL_START_SECONDS + self.now / SECOND).unwrap_or(i64::MAX);
         let shown_seconds = true_seconds.saturating_add(self.host(node).wall_clock_error_seconds).max(0);
         Input::WallClock(WallSeconds(saturating_u32(shown_seconds)))
     }
 
-    /// Sets the error of a node's wall clock, and lets the node read the clock.
+    /// Sets the error of a node's wall clock. If the node runs, it reads the clock, which counts as an effect of the fault.
     pub(super) fn set_wall_clock(&mut self, node: u64, error_seconds: i64, fault_id: u64) {
         self.host(node).wall_clock_error_seconds = error_seconds;
         self.checkers.on_wall_clock_change(self.roster.id(node));
@@ -78,7 +75,7 @@ impl<A: Application> World<A> {
     }
 
     fn send_datagram(&mut self, from: u64, target: Target, bytes: Vec<u8>) {
-        // No node may advertise the loopback address to which its own name resolves.
+        // A datagram to the loopback address shows that some node has advertised it, which no node may do.
         if target.address == LOOPBACK {
             self.checkers.record_violation(Rule::Gossip, format!("host {from} knows a member at {LOOPBACK}"));
         }
@@ -117,7 +114,7 @@ impl<A: Application> World<A> {
         self.schedule_gossip_input(delay_micros, requester.node, requester.process_number, input);
     }
 
-    /// Resolves a host name. A node that listens at the wildcard address looks that up to find its own address.
+    /// Resolves a host name. A node that listens at `0.0.0.0` resolves that wildcard to find its own address.
     fn resolve(&mut self, node: u64, name: PeerName) {
         let process_number = self.host(node).last_process_number;
         // Hosts with odd numbers resolve their own names to the loopback address, as Debian does.
@@ -155,7 +152,8 @@ impl<A: Application> World<A> {
 
     /// Returns the delay of a message on a stream in microseconds, unless it is lost.
     fn gossip_stream_delay(&mut self, from: u64, to: u64) -> Option<u64> {
-        // QUIC splits a stream into packets that fit the path, and discards duplicates.
+        // QUIC splits a stream into packets that fit the path, so the length does not matter. It discards duplicates, so only
+        // the first copy counts.
         let ignored_length = 0;
         self.gossip_delays(from, to, ignored_length).first().copied()
     }
@@ -172,16 +170,11 @@ impl<A: Application> World<A> {
         match outcome {
             // QUIC drops damaged packets.
             NetworkOutcome::Dropped(_) | NetworkOutcome::Delivered { damage: Some(_), .. } => Vec::new(),
-            NetworkOutcome::Delivered { delay: delay_micros, again: None, damage: None, .. } => {
-                vec![delay_micros]
-            }
-            NetworkOutcome::Delivered {
-                delay: delay_micros,
-                again: Some(duplicate_delay_micros),
-                damage: None,
-                ..
-            } => {
-                vec![delay_micros, duplicate_delay_micros]
+            NetworkOutcome::Delivered { delay, again: duplicate_delay, damage: None, .. } => {
+                match duplicate_delay {
+                    Some(duplicate_delay) => vec![delay, duplicate_delay],
+                    None => vec![delay],
+                }
             }
         }
     }

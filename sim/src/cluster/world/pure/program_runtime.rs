@@ -33,7 +33,7 @@ const ENROLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The reply to a request, or the reason why there is none.
 pub(super) type Outcome = Result<Reply, Failure>;
 
-/// The programs of a run, while any of them runs.
+/// The runtime of the programs, and their requests in flight. It exists until the last program has ended.
 pub(super) struct RunningPrograms {
     pub(super) runtime: Runtime,
     /// Time on the clock of the runtime at the start of the run.
@@ -41,13 +41,13 @@ pub(super) struct RunningPrograms {
     /// The task that runs all programs, and ends with the last one.
     pub(super) task: JoinHandle<()>,
     pub(super) outbox: Outbox,
-    /// Programs that wait for a reply, by the number of the request.
+    /// The channel to each program that waits for a reply, by the number of the request.
     pub(super) reply_senders: SortedMap<u64, oneshot::Sender<Outcome>>,
     /// Outcomes that the programs get at the next poll.
     pub(super) arrived_outcomes: Vec<ArrivedOutcome>,
     /// Tickets (session ID and sequence number) of the commands that programs await, by the number of the request.
     pub(super) tickets: SortedMap<u64, Ticket>,
-    /// Time of the next poll, in milliseconds since the start of the run.
+    /// Time of the next [poll](Self::poll_until), in milliseconds since the start of the run.
     pub(super) next_poll_millis: u64,
 }
 
@@ -64,7 +64,7 @@ pub(super) struct Outbox {
 
 #[derive(Default)]
 pub(super) struct OutboxState {
-    /// ID of the node on each host except the spare host. Host 1 is at index 0.
+    /// ID of the node on each regular host. Host 1 is at index 0. The spare host, which runs clones of nodes, is not listed.
     pub(super) node_ids: Vec<u64>,
     /// Number of clients that were created so far.
     pub(super) client_count: u64,
@@ -132,11 +132,13 @@ impl WorkloadEnvironment for Outbox {
                 // Each client lists the hosts, which are numbered from 1, in another rotation.
                 let host_count = to_u64(outbox.node_ids.len());
                 let hosts = (0..host_count).map(|position| (client_number + position) % host_count + 1);
-                hosts.map(|host| Names::default().advertised_by(host).name()).collect()
+                let original_names = Names::default();
+                hosts.map(|host| original_names.advertised_by(host).name()).collect()
             }
         };
-        let first_authority_index = 0;
-        let credentials = credentials(holder, first_authority_index);
+        // The first certificate authority issues the certificates of all programs.
+        let issuer_index = 0;
+        let credentials = credentials(holder, issuer_index);
         // A client without a name is known only by its role.
         let role = holder.principal.role();
         let sender =
@@ -176,7 +178,7 @@ impl RunningPrograms {
         if ends_session {
             return None;
         }
-        // A ticket lets the cluster discard the results of all commands of its session before `oldest`.
+        // `oldest` says that the client has all results with lower sequence numbers, so the cluster may discard those.
         let is_discarded =
             |awaited: &Ticket| awaited.session == ticket.session && awaited.number < ticket.oldest;
         self.tickets.values().copied().find(is_discarded).map(|awaited| awaited.number)
