@@ -465,7 +465,7 @@ impl Swim {
             "only the probe has changed"
         );
         debug_assert!(self.sender.is_queue_marked_empty(), "there was no news before the step either");
-        // An *accusation* tells a member that a peer's table has it as dead. The gossip timer sends them, so it must be running.
+        // An *accusation* is the claim that a member is suspect or dead. The gossip timer notifies such members, so it must run.
         debug_assert!(
             !self.syncing.has_queued_accusations() || self.sender.deadline().is_some(),
             "the accused are told"

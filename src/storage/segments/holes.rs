@@ -18,7 +18,7 @@ impl SegmentLog {
     ///
     /// Stops at the first segment that is still needed, and starts to move its live batches if possible.
     pub(super) fn replace_segments_with_holes(&mut self) -> io::Result<()> {
-        // A replay needs a record with the Raft state after each gap. A crash may have left the current segment without one.
+        // A replay needs a state record after each gap, and a crash may have left the current segment without one.
         if self.current.lacks_state() {
             return Ok(());
         }
