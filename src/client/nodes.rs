@@ -45,7 +45,7 @@ pub struct Nodes {
     next_index: usize,
     /// Time of the last failure of each avoided node. Entries older than [`AVOID_TIME`] are removed lazily.
     avoided_since: SortedMap<PeerName, Instant>,
-    /// Nodes whose last failure was a refusal of the client's certificate. Those that are no longer avoided are removed lazily.
+    /// Nodes whose last failure was a refusal of the client's certificate. A node that is no longer avoided is removed lazily.
     refusing_certificate: BTreeSet<PeerName>,
     /// Nodes whose last answer was that they have halted or have not joined a cluster yet.
     out_of_service: BTreeSet<PeerName>,
@@ -110,8 +110,8 @@ impl Nodes {
         self.addresses.len()
     }
 
-    /// Returns whether `predicate` holds for a majority of all addresses, or of the members' addresses. The second case
-    /// allows for configured addresses that are out of date.
+    /// Returns whether `predicate` holds for a majority of all addresses, or of the members' addresses. The members alone
+    /// suffice, because configured addresses may be out of date.
     pub(crate) fn is_majority(&self, predicate: impl Fn(&PeerName) -> bool) -> bool {
         let holds_for_majority = |addresses: &[PeerName]| {
             let matching_count = addresses.iter().filter(|address| predicate(address)).count();
@@ -154,8 +154,8 @@ impl Nodes {
 
     /// Avoids a node that has refused the client's certificate, unless a majority of the nodes has refused it.
     ///
-    /// A request fails with a denial only once it has itself been refused by a majority. That might never happen if it skipped the
-    /// nodes that have refused concurrent requests.
+    /// A request fails with a denial only after a majority has refused that very request. It might never reach a majority if it
+    /// skipped the nodes that have refused concurrent requests.
     pub(super) fn avoid_refusing(&mut self, now: Instant, address: &PeerName) {
         self.avoid(now, address);
         self.refusing_certificate.insert(address.clone());
@@ -191,7 +191,9 @@ impl Nodes {
         sent_to: &PeerName,
         is_proposal: bool,
     ) -> bool {
-        if matches!(rejection, Rejection::NotFormed | Rejection::Halted) && self.addresses.contains(sent_to) {
+        // `NotFormed` comes from a node that has not joined a cluster yet.
+        let is_out_of_service = matches!(rejection, Rejection::NotFormed | Rejection::Halted);
+        if is_out_of_service && self.addresses.contains(sent_to) {
             self.out_of_service.insert(sent_to.clone());
         } else {
             self.out_of_service.remove(sent_to);
@@ -213,6 +215,7 @@ impl Nodes {
             Rejection::NotFormed | Rejection::Halted | Rejection::Unconfirmed => self.preferred = None,
             // Another node can answer a read, but a proposal has to be retried at the same leader.
             Rejection::Busy if !is_proposal => self.preferred = None,
+            // The client retries at the same node. `HandingOver` means that a leadership transfer is in progress.
             Rejection::Busy | Rejection::HandingOver => {}
             // These rejections are final.
             Rejection::TooLarge { .. }

@@ -71,11 +71,12 @@ fn explore_budgets<B: Copy + core::fmt::Debug, W: SmallWorld>(
 ) -> Result<Status, String> {
     let states_max = arguments.states;
     if arguments.hunt {
-        // A hunt treats the numbers of the budgets, from 1 on, as its seeds.
+        // A hunt runs a range of seeds until the first violation. Here, a seed is the number of a budget, counted from 1.
         let budget_count = to_u64(budgets.len());
         let requested_count = arguments.seeds.unwrap_or(budget_count);
-        let end_number = arguments.from.saturating_add(requested_count).min(budget_count + 1);
-        let result = hunt_sequentially(arguments.from..end_number, |budget_number| {
+        let requested_end = arguments.from.saturating_add(requested_count);
+        let budget_numbers = arguments.from..requested_end.min(budget_count + 1);
+        let result = hunt_sequentially(budget_numbers, |budget_number| {
             let budget = budgets[to_usize(budget_number - 1)];
             explore(&new_world(budget), states_max).violation.map(|(_events, message)| message)
         });

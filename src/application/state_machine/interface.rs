@@ -163,8 +163,8 @@ pub trait StateMachine {
 
     /// Returns the authorizer, which decides which commands and queries a [restricted client](crate::access) may send.
     ///
-    /// A node calls this only once. The default denies all of them. A state machine that wraps another one must forward this
-    /// method.
+    /// A node calls this only once. The default denies every command and query. A state machine that wraps another one must
+    /// forward this method.
     #[must_use]
     fn authorizer(&self) -> Authorizer {
         Authorizer::default()
@@ -214,7 +214,7 @@ pub trait StateMachine {
 
     /// Returns the key prefix that a query waits for, or `None` if the query can be answered immediately.
     ///
-    /// This turns a query into a long poll. The driver delays the response until
+    /// This turns a query into a long poll. The node delays the response until
     /// [`changed_keys`](StateMachine::changed_keys) reports a key with this prefix, or for at most 5 s. The empty
     /// prefix matches every key. By default, no query waits.
     #[must_use]
@@ -224,7 +224,7 @@ pub trait StateMachine {
 
     /// Answers a long poll again, after it has waited.
     ///
-    /// No key that the query [waits for](StateMachine::waits_for) has changed up to the index `seen`, so the result
+    /// No key that the query [waits for](StateMachine::waits_for) has changed up to the given index, so the result
     /// does not depend on older history. The default calls [`query`](StateMachine::query).
     #[must_use]
     fn query_again(&self, query: &[u8], _unchanged_up_to: LogIndex) -> Bytes {
@@ -233,7 +233,7 @@ pub trait StateMachine {
 
     /// Returns the keys that have changed after the index `after`, or `None` if they are unknown.
     ///
-    /// The driver uses them to wake waiting queries. With `None`, the default, it re-evaluates all of them.
+    /// The node uses them to wake waiting queries. With `None`, the default, it re-evaluates all of them.
     #[must_use]
     fn changed_keys(&self, _after: LogIndex) -> Option<Vec<Bytes>> {
         None
@@ -324,7 +324,7 @@ pub trait StateMachine {
 
     /// Returns a function that decodes a snapshot on another thread, so that a large state does not stall the node.
     ///
-    /// This matters only if the state machine runs on the node's task. If you implement it, also implement
+    /// This matters only if the state machine runs on the node's task. If you implement this method, also implement
     /// [`exchange`](StateMachine::exchange). With `None`, the default, the node calls
     /// [`restore_as`](StateMachine::restore_as).
     fn decoder(&self) -> Option<Decoder> {
@@ -334,7 +334,7 @@ pub trait StateMachine {
     /// Installs a state that the [`decoder`](StateMachine::decoder) has produced, typically with [`Decoded::swap`].
     ///
     /// The effect must equal that of [`restore_as`](StateMachine::restore_as). Leave the old state in `decoded`, which
-    /// the node drops on another thread. Returns whether the state was installed. After `false`, it must be unchanged.
+    /// the node drops on another thread. Returns whether the state was installed. If not, the state machine must be unchanged.
     fn exchange(&mut self, _decoded: &mut Decoded) -> bool {
         false
     }
@@ -354,13 +354,15 @@ pub trait StateMachine {
         None
     }
 
-    /// Returns the recorded results, if this is the stand-in that replays a flight recording of a node.
+    /// Returns the recorded results, if this is the stub that replaces the real state machine in a replay.
+    ///
+    /// A replay repeats a *flight recording*, which has the inputs of a node and the results of its state machine.
     #[doc(hidden)]
     fn replay(&self) -> Option<&dyn Replay> {
         None
     }
 
-    /// Returns the recorded hashes of the node, if this is the stand-in that replays a flight recording.
+    /// Returns the recorded hashes of the node, if this is the stub that replays a flight recording.
     #[doc(hidden)]
     fn recorded_hashes(&self) -> Option<Hashes> {
         None
@@ -374,7 +376,7 @@ pub trait Replay {
     /// Returns the result of the next change of the state: a command, a timer, the end of a session or a new version.
     fn change(&self) -> Bytes;
 
-    /// Returns the verdict of the authorizer.
+    /// Returns whether the authorizer has allowed the next request.
     ///
     /// # Errors
     ///

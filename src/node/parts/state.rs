@@ -1,4 +1,6 @@
 //! The parts of a node, and the single list through which they all receive events and timeouts.
+//!
+//! A [`Part`] is a component with its own state and timers.
 
 use serde::{Deserialize, Serialize};
 
@@ -66,12 +68,15 @@ pub(in crate::node) struct State {
     pub(in crate::node) sightings: Sightings,
     /// The leader's work on membership changes, such as promoting learners.
     pub(in crate::node) member_tracker: MemberTracker,
+    /// SWIM membership.
     pub(in crate::node) gossip: GossipState,
     /// Heartbeats to the controller.
     pub(in crate::node) heartbeat: HeartbeatTimer,
     /// The partition controller, while this node leads.
     pub(in crate::node) controller_host: ControllerHost,
+    /// Clients that keep a copy of the metadata up to date.
     pub(in crate::node) metadata_watchers: MetadataWatchers,
+    /// Expiry of sessions, and the state machine's timers, in an idle cluster.
     pub(in crate::node) lease_timer: LeaseTimer,
     /// The registrations in which nodes state their feature levels, so that the leader can raise the level of the cluster.
     pub(in crate::node) registrations: Registrations,
@@ -94,8 +99,10 @@ pub(in crate::node) struct State {
     pub(in crate::node) replica_host: ReplicaHost,
     /// Scrub and repair of records.
     pub(in crate::node) repair: Repair,
+    /// Free disk space for records.
     pub(in crate::node) space: DiskSpace,
     pub(in crate::node) metadata_cache: MetadataCache,
+    /// Whether the cluster can rely on this node while an operator stops another node.
     pub(in crate::node) readiness: Readiness,
     /// Persistent problems that the health report shows.
     pub(in crate::node) diagnosis: Diagnosis,
@@ -107,17 +114,17 @@ pub(in crate::node) struct State {
 
 /// Evaluates `$body` for each part in the listed order, and returns an array of the results.
 ///
-/// The first rule supplies the list of fields. The second destructures [`State`], so it does not compile if the list lacks a field.
+/// The first rule supplies the list of fields. The second destructures the struct, so it does not compile if the list lacks a field.
 macro_rules! for_each_part {
-    ($part:ident in $state:expr => $body:expr) => {
-        for_each_part!($part in $state => $body;
+    ($part:ident in $parts:expr => $body:expr) => {
+        for_each_part!($part in $parts => $body;
             time_keeper proposals reads waiting_queries forwards transfers join other_clusters lineages sightings
             member_tracker gossip heartbeat controller_host metadata_watchers lease_timer registrations
             binary_versions comparison audits verdict executor snapshots state_transfer exports
             replica_host repair space metadata_cache readiness diagnosis leadership leaving)
     };
-    ($part:ident in $state:expr => $body:expr; $($field:ident)*) => {{
-        let State { $($field),* } = $state;
+    ($part:ident in $parts:expr => $body:expr; $($field:ident)*) => {{
+        let Self { $($field),* } = $parts;
         [$({ let $part = $field; $body }),*]
     }};
 }
@@ -134,19 +141,21 @@ impl State {
         rules: Rules,
         now: Instant,
     ) -> State {
+        let space_for_records = logs.room();
         State {
             time_keeper: TimeKeeper::start(now),
             lease_timer: LeaseTimer::start(&rules),
             verdict: Verdict::new(&rules),
             binary_versions: BinaryVersions::start(rules),
-            snapshots: Snapshots::start(logs.room(), entries).with_free_log_bytes(logs.space_for_entries),
+            snapshots: Snapshots::start(space_for_records, entries)
+                .with_free_log_bytes(logs.space_for_entries),
             replica_host: ReplicaHost::start(config, logs),
             repair: Repair::start(logs, now),
             ..State::default()
         }
     }
 
-    /// Passes an event to all parts.
+    /// Calls `visit` with each part, always in the same order.
     pub(in crate::node) fn for_each_part(&mut self, mut visit: impl FnMut(&mut dyn Part)) {
         for_each_part!(part in self => visit(part));
     }

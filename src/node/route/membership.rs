@@ -2,7 +2,7 @@
 //!
 //! *Formation* is the protocol that bootstraps or joins a cluster, and its *standing* is its [`FormationState`]. The *gate*
 //! batches disk writes, and holds messages back until those are durable. A node asks to join with an *announcement*, which
-//! carries its [`Listing`]: its record in the member directory.
+//! carries its [`Listing`]: its record in the member directory. "A -> B" says that a function passes an output of A to B.
 
 use crate::base::id::NodeId;
 use crate::base::machine::Machine;
@@ -22,7 +22,8 @@ use crate::partition::controller::Heartbeat;
 use crate::raft::{self, Membership, Recovered};
 
 impl Core<'_> {
-    /// Heartbeat -> controller. Without partitioning, there is no controller, and the node only collects the registration.
+    /// Peer -> partition controller. Without partitioning, there is no controller, and this node only collects the sender's
+    /// registration, which has its feature level.
     pub(super) fn handle_heartbeat(&mut self, from: NodeId, heartbeat: Heartbeat) {
         if let Some(registration) = self.state.controller_host.handle_heartbeat(&mut self.cx, from, heartbeat)
         {
@@ -64,10 +65,11 @@ impl Core<'_> {
             Addressee::Node(node) => Peer::Node(node),
         };
         // The message depends on no Raft `Ready`.
-        self.cx.send_when_durable(to, PeerMessage::Formation(message), None);
+        let depends_on = None;
+        self.cx.send_when_durable(to, PeerMessage::Formation(message), depends_on);
     }
 
-    /// Formation -> Raft: starts Raft if this node has bootstrapped or joined a cluster, and halts it if it was removed.
+    /// Formation -> Raft: starts Raft if this node has bootstrapped or joined a cluster. Halts a node that was removed.
     pub(super) fn on_formation_state_durable(&mut self) {
         match self.cx.formation.standing() {
             FormationState::Formed(voters) => {
@@ -96,9 +98,8 @@ impl Core<'_> {
     fn start_raft_of_new_cluster(&mut self, snapshot: raft::Snapshot) {
         self.cx.applied = snapshot.at.index;
         self.cx.snapshot = Some(snapshot.clone());
-        let hard_state = gate::first_state_of_new_cluster(snapshot.clone())
-            .hard_state
-            .expect("a new cluster has a hard state");
+        let first_raft_state = gate::first_state_of_new_cluster(snapshot.clone());
+        let hard_state = first_raft_state.hard_state.expect("a new cluster has a hard state");
         let recovered = Recovered { snapshot, hard_state, entries: Vec::new() };
         self.start_raft(recovered).expect("the log of a new cluster is consistent");
         let raft = self.cx.raft.as_mut().expect("Raft has just started");
@@ -134,7 +135,7 @@ impl Core<'_> {
         match next_join_step(cx, &parts.member_tracker, from, &listing, log_state, compatibility) {
             JoinStep::Nothing => {}
             JoinStep::Refuse(refusal) => return cx.send_notice(from, disk_token, Notice::Refused(refusal)),
-            JoinStep::AppendListing(listing) => append_listing_if_changed(cx, from, listing),
+            JoinStep::AppendListing(new_listing) => append_listing_if_changed(cx, from, new_listing),
             // The leader suspends a damaged member only after a challenge has proved that the announcement is not a delayed duplicate.
             JoinStep::Suspend if parts.join.has_answered_challenge(from, answered_challenge) => {
                 suspend(cx, from, listing.address)
@@ -144,6 +145,7 @@ impl Core<'_> {
             JoinStep::AddLearner(change) => cx.handle_raft(raft::Input::Change { id: None, change }),
             JoinStep::SendSnapshot => {
                 let is_sending = parts.transfers.try_send_first_snapshot(cx, from);
+                // The first snapshot must not be older than the node's admission.
                 if !is_sending {
                     self.force_snapshot();
                 }
@@ -151,7 +153,7 @@ impl Core<'_> {
             JoinStep::HandOver => parts.member_tracker.hand_over_or_step_down(cx),
         }
         // A node whose disk was damaged again must not begin with a snapshot that was sent to its previous disk.
-        let is_disk_listed = self.cx.listing_of(from).is_some_and(|listing| listing.token == disk_token);
+        let is_disk_listed = self.cx.listing_of(from).is_some_and(|recorded| recorded.token == disk_token);
         let first_snapshot_index_min =
             if is_disk_listed { self.state.transfers.first_snapshot_index_min(from) } else { None };
         // `Noted` acknowledges the announcement.
@@ -163,6 +165,7 @@ impl Core<'_> {
         // A removed voter remains a member until the joint configuration has ended.
         for node in membership.removed().iter().copied().filter(|node| !membership.contains(*node)) {
             if let Some(address) = self.cx.links.last_address_of(node).cloned() {
+                // The link has to stay open for the notification.
                 self.cx.links.keep_as_temporary_peer(node, address, self.cx.now);
                 self.cx.notify_removed(node);
             }

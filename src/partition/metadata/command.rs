@@ -2,6 +2,9 @@
 //!
 //! A *session* of a node lasts from one registration to the next. Its ID is the node epoch, which corresponds to Kafka's broker
 //! epoch. A *plan* is a list of changes to the replicas of partitions, which the controller carries out as reassignments.
+//!
+//! A node is *active* if it is neither fenced nor shutting down. A replica is *eligible* as leader if it has every committed
+//! record: it is in the ISR, or an eligible leader replica (KIP-966).
 
 use serde::{Deserialize, Serialize};
 
@@ -471,10 +474,10 @@ pub enum Refusal {
     /// The replica cannot be elected. Choose an active replica that is in the ISR.
     #[error("node {0} is not eligible to become the leader")]
     NotEligible(NodeId),
-    /// An unclean election is not allowed, because the partition has a leader, which is this node.
+    /// An unclean election is not allowed, because the partition has a leader. Contains the ID of that leader.
     #[error("node {0} is the leader, so an unclean election is not needed")]
     IsEligible(NodeId),
-    /// The reassignment target contains a node twice, or has fewer nodes than this minimum ISR size.
+    /// The reassignment target contains a node twice, or has fewer nodes than the minimum ISR size. Contains that minimum.
     #[error("the target must list at least {0} nodes, without duplicates")]
     Target(u16),
     /// The partition is not being reassigned.
@@ -534,7 +537,7 @@ fn display_or_none<T: core::fmt::Display>(value: &Option<T>) -> String {
     }
 }
 
-/// Returns what to change when the minimum ISR size is invalid for the replication factor `replication_factor`.
+/// Returns what to change when the minimum ISR size is invalid for this replication factor.
 fn min_in_sync_advice(replication_factor: &u16) -> String {
     if *replication_factor == 0 {
         "use 1 or more replicas".to_owned()

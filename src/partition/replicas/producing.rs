@@ -1,6 +1,8 @@
 //! Dispatches the requests of clients, and handles produce requests, including the deduplication of retried batches.
 //!
-//! A [`Question`] is a request for one partition. It arrives alone, or with others in an [exchange](super::exchange).
+//! A [`Question`] is a request for one partition. It arrives alone, or with others in an [exchange](super::exchange): a long
+//! poll for many partitions. A [`Stamp`] is the producer ID and the sequence number of a batch. A [`Sequel`] is the result of
+//! checking that number.
 
 use core::cmp::Ordering;
 use core::time::Duration;
@@ -28,8 +30,10 @@ const PRODUCED_WITHOUT_OFFSET: Answer = Answer::Produced { first: None };
 struct AppendChecks {
     /// A batch that the log must already contain.
     preceding_batch: Option<Stamp>,
-    /// Classifies a batch as next in sequence, a duplicate or out of sequence, given its producer ID and sequence number, and
-    /// its record count. [`Producers::judge`] requires consecutive sequence numbers. [`Producers::check_with_fencing`] allows gaps.
+    /// Classifies a batch as next in sequence, a duplicate or out of sequence, given its stamp and its record count.
+    ///
+    /// [`Producers::judge`] requires consecutive sequence numbers. [`Producers::check_with_fencing`] allows gaps, and rejects a
+    /// batch that a later batch of its producer has overtaken.
     check_sequence: fn(&Producers, Stamp, u32) -> Sequel,
 }
 
@@ -64,8 +68,10 @@ impl Replicas {
         if !self.supports_exchanges() {
             return false;
         }
-        let is_admitted =
-            self.mailboxes.try_admit(now, self.session, self.settings.waiting_max, request_id, &exchange);
+        let node_epoch = self.session;
+        let sessions_max = self.settings.waiting_max;
+        // Each client session has a mailbox, which collects the answers to its questions.
+        let is_admitted = self.mailboxes.try_admit(now, node_epoch, sessions_max, request_id, &exchange);
         if !is_admitted {
             return false;
         }
@@ -75,8 +81,8 @@ impl Replicas {
                 self.reply(question_id, Err(error));
                 continue;
             }
-            let Addressed { partition, epoch, question } = addressed;
-            self.handle_question(now, question_id, partition, Some(epoch), question);
+            let Addressed { partition: partition_id, epoch: expected_epoch, question } = addressed;
+            self.handle_question(now, question_id, partition_id, Some(expected_epoch), question);
         }
         true
     }
@@ -189,9 +195,10 @@ impl Replicas {
             // Without a producer ID there is no sequence to check.
             None => Sequel::Next,
         };
+        let is_leader = hosted.replica.leads().is_some();
         match sequence_check {
             // Only a leader knows which batch is missing. On any other replica, `Replica::produce` below fails with `NotLeader`.
-            Sequel::Gap { expected } if hosted.replica.leads().is_some() => {
+            Sequel::Gap { expected } if is_leader => {
                 return Err(PartitionRequestError::OutOfSequence { expected });
             }
             // A duplicate is acknowledged once the original batch satisfies `acks`.
@@ -206,7 +213,7 @@ impl Replicas {
                 let log = hosted.replica.log();
                 // Followers reject a batch whose offsets overflow.
                 let would_overflow = log.end.value().checked_add(record_count.into()).is_none();
-                if hosted.replica.leads().is_some() && would_overflow {
+                if is_leader && would_overflow {
                     return Err(PartitionRequestError::OutOfRange {
                         start: log.start,
                         end: hosted.replica.high_watermark(),
@@ -252,7 +259,7 @@ impl Replicas {
         }
         records::check_count(&produce.records, produce.count)?;
         if !self.supports_opaque_batches() && records::opaque_header(&produce.records).is_some() {
-            // Until the cluster supports opaque batches, they are reported as malformed records.
+            // Nodes do not parse the records of an opaque batch. Until the cluster supports such batches, they count as malformed.
             return Err(records::RecordsError::Count.into());
         }
         self.check_capacity(batch_bytes)

@@ -55,7 +55,7 @@ pub(crate) struct Inspection {
     pub(crate) settings: Vec<Setting>,
 }
 
-/// Inspects a joining node that has proved possession of its keys.
+/// Inspects a joining node that has proved possession of its keys. An error is the response that the node gets instead.
 pub(super) async fn inspect(
     mut joiner: JoiningNode,
     nonce: Nonce,
@@ -65,6 +65,7 @@ pub(super) async fn inspect(
     // The preview also validates the token, so no name is resolved and no probe sent without a valid one.
     let mut replaced_member = preview_join(client, &joiner).await?;
     let Ok(Ok(member_list)) = timeout(STEP_TIMEOUT, client.members()).await else {
+        // The request has failed or timed out.
         return Err(JoinOutcome::no_leader());
     };
     let resolution = with_dns_timeout(client.resolve(&joiner.address)).await?;
@@ -148,9 +149,9 @@ async fn find_member_by_alias(
 fn may_be_alias(first: &PeerName, second: &PeerName) -> bool {
     let adds_domain =
         |long: &PeerName, short: &PeerName| long.host().starts_with(&format!("{}.", short.host()));
-    let is_exactly_one_a_dns_name = first.has_name() != second.has_name();
-    let may_be_same_host =
-        is_exactly_one_a_dns_name || adds_domain(first, second) || adds_domain(second, first);
+    let is_dns_name = PeerName::has_name;
+    let is_name_and_ip_address = is_dns_name(first) != is_dns_name(second);
+    let may_be_same_host = is_name_and_ip_address || adds_domain(first, second) || adds_domain(second, first);
     may_be_same_host && first.port() == second.port()
 }
 
@@ -184,7 +185,7 @@ fn send_probes(mut addresses: Vec<SocketAddr>, nonce: &Nonce) -> Result<Vec<Sock
 #[cfg(feature = "config-base")]
 pub(super) struct ProbeListener {
     bind_address: SocketAddr,
-    /// A failure to bind is kept for [`verify`](Self::verify), because the inspection may explain it.
+    /// A failure to bind is kept for [`verify`](Self::verify), because the inspection may show which member occupies the port.
     socket: std::io::Result<tokio::net::UdpSocket>,
 }
 
@@ -216,7 +217,7 @@ impl ProbeListener {
                     && let Some(replaced_member) = &inspection.replaced_member
                     && !inspection.silent.contains(&replaced_member.node)
                 {
-                    // The member to be replaced presumably still runs on this port.
+                    // The leader still hears from the member to be replaced, so that member presumably runs on this port.
                     return Err(JoinRefusal::StillAnswers(replaced_member.node).into());
                 }
                 return Err(JoinError::Listen(self.bind_address, error));

@@ -89,13 +89,12 @@ pub enum OnGap {
 }
 
 impl OnGap {
-    /// Adds a gap to the list, or fails with it. A bounded gap that adjoins the last one is merged into it.
+    /// Adds a gap to the list, or fails with it. A gap that has an end and adjoins the last gap is merged into it.
     pub(crate) fn add_or_fail(self, gaps: &mut Vec<Gap>, gap: Gap) -> Result<(), BackupError> {
         if self == OnGap::Fail {
             return Err(BackupError::Gap(gap));
         }
-        let is_bounded = gap.end.is_some();
-        if is_bounded
+        if gap.end.is_some()
             && let Some(last_gap) = gaps.last_mut()
             && last_gap.is_followed_by(&gap)
         {

@@ -26,20 +26,22 @@ pub(super) struct Host {
     pub(super) raft_log: MemoryStorage,
     /// The disk of the database.
     pub(super) disk: Disk,
+    /// The hash of all changes up to each log index, shared by the hosts. Each node compares its database with it.
     pub(super) history: ChainHistory,
     /// The highest version of the state machine that the installed binary supports.
     pub(super) version_max: u16,
     pub(super) copy_method: CopyMethod,
     /// Whether the node has a directory for the spool, the file in which a copy of another database arrives.
     pub(super) has_directory: bool,
-    /// Whether the database may be incomplete without a violation, because of a fault or the lack of a directory.
+    /// Whether the checks accept an incomplete database, because the host had a fault or has no spool directory.
     pub(super) may_lack_state: bool,
+    /// Whether the host is cut off from the network.
     pub(super) is_isolated: bool,
     /// Unused bytes in the file of the database, so that a copy of that file takes many chunks.
     padding_bytes: usize,
     /// Size up to which the database retains recent changes in its journal.
     journal_bytes: u64,
-    /// Bytes per second at which the node fetches a state.
+    /// Bytes per second at which the node fetches a copy of another node's database.
     transfer_rate: u64,
     limits: Limits,
 }
@@ -50,6 +52,7 @@ impl Host {
         let history = ChainHistory::default();
         // None, about half or all of the hosts copy their databases as files instead of row by row.
         let file_copy_chance_in_four = *pick(rng, &[0, 0, 0, 2, 4, 4]);
+        // Rarely, the file is larger than 1 MiB.
         let padding_bytes = if rng.chance(1, 16) { 1_100_000 } else { *pick(rng, &[0, 70_000, 140_000]) };
         // Frequent snapshots and no retained log entries force a transfer on a node that lags.
         let limits = Limits {
@@ -126,6 +129,7 @@ impl Host {
             padding_bytes: self.padding_bytes,
             open_views: Arc::default(),
         };
+        // Migrates the state of a node that has so far kept it in memory.
         let import_rows = |database: &mut RowDatabase, in_memory_machine: &InMemoryMachine, version: u16| {
             let rows = &mut database.transaction.rows;
             assert_eq!(rows.summary().effective_version(), version, "an import lacks its schema");

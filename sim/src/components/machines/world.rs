@@ -1,4 +1,7 @@
 //! Draws the entries of the log, and applies them to both replicas and to the models.
+//!
+//! [`Proposal::seal`] encodes an entry with its cluster time. [`LEASES`], [`SESSIONS_END`], [`ACCESS_CONTROL`] and
+//! [`ACCESS_CHANGES`] are the feature levels that introduce these features.
 
 use core::num::NonZeroU16;
 use core::time::Duration;
@@ -138,6 +141,7 @@ impl World {
         for knob in KNOBS {
             // The store merges its groups of changes down to half of their limit, so that limit must be at least 2.
             let lowest_limit = if knob == Knob::ChangeGroups { 2 } else { 1 };
+            // `None` keeps the normal limit.
             let limit_choices =
                 [None, None, NonZeroU16::new(lowest_limit), NonZeroU16::new(2), NonZeroU16::new(4)];
             if let Some(limit) = *pick(&mut self.rng, &limit_choices) {
@@ -242,8 +246,8 @@ impl World {
     /// Restricts or revokes a caller, or adds to its grants.
     fn change_policy(&mut self) {
         let Some(CallerInfo { caller, .. }) = self.random_caller_info() else { return };
-        let prefix = "a";
-        let grants = Grant::all(Access::Read, prefix);
+        let key_prefix = "a";
+        let grants = Grant::all(Access::Read, key_prefix);
         let change = match self.rng.below(3) {
             0 => Change::Restrict(caller, grants),
             1 => Change::Grant(caller, grants),
@@ -265,14 +269,17 @@ impl World {
         let highest_admitted_id_before = self.enrollment.last;
         let has_capacity = self.enrollment.apply(self.cluster_time.elapsed(), change);
         self.marks.add_if(Mark::EnrollmentFull, !has_capacity);
-        self.marks.add_if(Mark::Admitted, self.enrollment.last != highest_admitted_id_before);
+        let highest_admitted_id = self.enrollment.last;
+        self.marks.add_if(Mark::Admitted, highest_admitted_id != highest_admitted_id_before);
     }
 
     fn open_session(&mut self) {
         let owner = self.random_caller_info();
         let lifetime = Duration::from_secs(*pick(&mut self.rng, &[1, 2, 60]));
         let open_session_count = self.reference_replica.state.sessions();
-        let is_full = open_session_count >= Knob::Sessions.or(SESSIONS_MAX);
+        // The knob overrides the constant if this run has lowered it.
+        let session_count_max = Knob::Sessions.or(SESSIONS_MAX);
+        let is_full = open_session_count >= session_count_max;
         // Below the feature level `SESSIONS_END`, a full table evicts a session. From that level on, it refuses the new session.
         let evicts_session = is_full && self.reference_replica.feature_level() < SESSIONS_END;
         if evicts_session {
@@ -315,19 +322,21 @@ impl World {
         // A request without a command renews or ends the session.
         let supports_leases = self.reference_replica.feature_level() >= LEASES;
         let has_command = !supports_leases || self.rng.chance(4, 5);
-        let prefers_end_or_retry = self.rng.chance(1, 4);
-        let sequence = if prefers_end_or_retry && !has_command {
+        let is_end_or_retry = self.rng.chance(1, 4);
+        let sequence = if is_end_or_retry && !has_command {
             Ticket::END
-        } else if prefers_end_or_retry && caller_info == owner {
+        } else if is_end_or_retry && caller_info == owner {
             // The owner retries one of its last commands.
             next_sequence.saturating_sub(self.rng.below(5))
         } else {
             next_sequence
         };
         let acknowledges_answers = self.rng.chance(1, 10);
+        // No sequence number is below 0, so 0 acknowledges nothing.
         let acknowledged_below = if acknowledges_answers { next_sequence } else { 0 };
         let ticket = Ticket { session: id, number: sequence, oldest: acknowledged_below };
         let command = if has_command { self.random_command() } else { Bytes::new() };
+        // `Once` is a request in a session, which is applied at most once.
         let entry = with_caller_info(caller_info, Proposal::Once { ticket, command }.seal(self.cluster_time));
         let applied = self.apply_entry(&entry);
         let request = SessionRequest { ticket, caller_info, has_command };
@@ -374,7 +383,7 @@ impl World {
         );
         let ApplyResult { applied, calls } = result;
         assert!(applied != Applied::Malformed, "entry {} was not understood", position.index);
-        // An entry causes several calls if it ends a session beside its command, or ends several sessions.
+        // An entry calls the state machine several times if it both ends a session and has a command, or ends several sessions.
         let has_several_calls = calls.len() > 1;
         for call in calls {
             self.check_call(entry, call);

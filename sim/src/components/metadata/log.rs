@@ -23,7 +23,8 @@ impl Log {
         let previous_metadata = self.metadata.clone();
         self.last_index = self.last_index.next();
         let (result, deltas) = self.metadata.apply(self.last_index, command);
-        assert_eq!(result.is_ok(), is_valid(&previous_metadata, command), "{command:?}: {result:?}");
+        let should_be_accepted = is_valid(&previous_metadata, command);
+        assert_eq!(result.is_ok(), should_be_accepted, "{command:?}: {result:?}");
         assert!(
             !deltas.is_empty() || self.metadata == previous_metadata,
             "{command:?} did not report its change"
@@ -36,6 +37,7 @@ impl Log {
             assert_eq!(self.metadata.check(), Ok(()), "{command:?}");
             self.check_partitions(&previous_metadata, command, &deltas);
         }
+        // A batch of ISR changes must have the same results as its single changes.
         if let Command::AlterPartitions(alterations) = command {
             let unbatched_log = Log { metadata: previous_metadata, last_index: self.last_index };
             let single_results = unbatched_log.apply_one_by_one(alterations);
@@ -63,7 +65,7 @@ impl Log {
     /// Epochs grow with each change. A replica becomes complete only through its leader's proposal, or with a report of
     /// possible data loss. The last complete replica is dropped only if it may have lost records.
     fn check_partitions(&self, previous_metadata: &Metadata, command: &Command, deltas: &[Delta]) {
-        let lossy_node = node_with_possible_data_loss(previous_metadata, command);
+        let node_with_loss = node_with_possible_data_loss(previous_metadata, command);
         let is_from_leader = matches!(command, Command::AlterPartition(_) | Command::AlterPartitions(_));
         for (id, new_partition) in self.metadata.all_partitions() {
             let Some(old_partition) = previous_metadata.partition(id) else { continue };
@@ -82,13 +84,16 @@ impl Log {
                 "an epoch has two leaders",
             );
             let mut previously_complete = complete_replicas(old_partition);
-            previously_complete.retain(|node| Some(*node) != lossy_node);
+            if let Some(node_with_loss) = node_with_loss {
+                previously_complete.retain(|node| *node != node_with_loss);
+            }
             let now_complete = complete_replicas(new_partition);
             require(
                 previously_complete.is_empty() || !now_complete.is_empty(),
                 "the last complete replica was dropped",
             );
-            if !is_from_leader && !deltas.contains(&Delta::MayHaveLost(id)) {
+            let reports_possible_loss = deltas.contains(&Delta::MayHaveLost(id));
+            if !is_from_leader && !reports_possible_loss {
                 require(
                     now_complete.iter().all(|node| previously_complete.contains(node)),
                     "an incomplete replica is eligible",
@@ -128,7 +133,8 @@ fn node_with_possible_data_loss(previous_metadata: &Metadata, command: &Command)
     let has_restarted = registration.boot != node_record.boot;
     let has_crashed = has_restarted && registration.ended != Some(node_record.epoch);
     let had_disk_failure = has_restarted && node_record.reason == FenceReason::Disk;
+    let syncs_before_acknowledging = node_record.is_durable;
     let may_have_lost_records =
-        has_other_disk || had_disk_failure || (has_crashed && !node_record.is_durable);
+        has_other_disk || had_disk_failure || (has_crashed && !syncs_before_acknowledging);
     may_have_lost_records.then_some(registration.node)
 }

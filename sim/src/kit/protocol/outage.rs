@@ -1,4 +1,7 @@
 //! Applies the plan of faults to processes, disks and clocks. The module `network` applies the faults of the network.
+//!
+//! A [`Window`] is a fault of the plan with its start and end time. `fault_index` is its position in the plan. Its ID, which stays
+//! the same when a plan is shrunk, selects its random stream.
 
 use super::engine::{Event, Run};
 use super::{Protocol, Verdict};
@@ -9,8 +12,8 @@ use crate::kit::trace::Record;
 
 /// Maximum time that a power loss is pending, in nanoseconds.
 ///
-/// A power loss does the most harm while a record is not durable. So it does not hit when its fault begins, but is
-/// *pending* until the node writes a record or this time has passed.
+/// A power loss does the most harm while a write is not durable. So it does not hit when its fault begins, but is
+/// *pending* until the node writes to its disk or this time has passed.
 const POWER_LOSS_WAIT_MAX_NS: u64 = 200 * MILLISECOND;
 
 impl<P: Protocol> Run<'_, P> {
@@ -21,8 +24,9 @@ impl<P: Protocol> Run<'_, P> {
         self.trace
             .record_text(self.world.now_ns, format_args!("fault {} {verb}: {}", window.id, window.fault));
         let trace_record = Record::Fault { id: window.id, fault: &window.fault, begins: is_active };
-        self.trace.draw(|picture| picture.add_record(self.world.now_ns, &trace_record));
+        self.trace.draw(|timeline| timeline.add_record(self.world.now_ns, &trace_record));
         self.network.set_active(window, is_active);
+        // A fault of the network has no target node.
         let Some(node_number) = window.fault.target() else { return Ok(()) };
         if is_active {
             self.begin_node_fault(node_number, fault_index, window);
@@ -40,9 +44,10 @@ impl<P: Protocol> Run<'_, P> {
             Fault::Restart { .. } => self.crash(node_number, fault_index),
             Fault::PowerLoss { .. } | Fault::TornWrites { .. } | Fault::ReorderedWrites { .. } => {
                 node.pending_power_loss = Some(fault_index);
+                let duration_ms = window.ends - window.begins;
+                let duration_ns = duration_ms * MILLISECOND;
                 // The node is down for at least half of the fault's duration.
-                let half_duration_ns = (window.ends - window.begins) * MILLISECOND / 2;
-                let wait_ns = half_duration_ns.min(POWER_LOSS_WAIT_MAX_NS);
+                let wait_ns = POWER_LOSS_WAIT_MAX_NS.min(duration_ns / 2);
                 self.queue.push(now_ns + wait_ns, Event::PowerLoss { node: node_number, fault_index });
             }
             Fault::Pause { .. } => {
@@ -86,7 +91,7 @@ impl<P: Protocol> Run<'_, P> {
                     node.pending_power_loss = None;
                 }
                 node.crash_faults.remove(&fault_index);
-                // The node stays down if another fault has crashed it, too.
+                // This starts no process while `crash_faults` has another fault that keeps the node down.
                 return self.start_process(node_number);
             }
             Fault::Pause { .. } => {
@@ -132,7 +137,7 @@ impl<P: Protocol> Run<'_, P> {
         node.disk.crash(crash_mode, self.choices.stream(Draw::PowerLoss, window.id));
         let was_running = node.running_process.take().is_some();
         if was_running {
-            self.trace.draw(|picture| picture.add_process_end(self.world.now_ns, node_number));
+            self.trace.draw(|timeline| timeline.add_process_end(self.world.now_ns, node_number));
             self.report.effects.record(window.id, kind);
         }
     }

@@ -165,11 +165,12 @@ impl Network {
     /// Adds bursts of random faults, derived from the seed. All of them end by `until_ms` milliseconds after the start.
     #[must_use]
     pub fn with_random_faults(self, until_ms: u64) -> Network {
+        // The planner expects a cluster, so each host counts as a voter.
         let node_count = self.host_count();
         let initial_voter_count = node_count;
         let burst_plan =
             faults::bursts::Plan::new(WorldKind::Turmoil, node_count, initial_voter_count, until_ms);
-        // This also draws kinds that do not affect datagrams, and discards them afterwards. A narrower set would change the
+        // Kinds that do not affect datagrams are drawn too, and discarded afterwards. Drawing from fewer kinds would change the
         // faults of every seed.
         let may_be_drawn =
             |kind: FaultKind| kind.is_supported_in(WorldKind::Turmoil) && !kind.needs_segment_files();
@@ -185,8 +186,8 @@ impl Network {
     /// where they diverge.
     #[must_use]
     pub fn with_trace(self, writer: Box<dyn Write + Send>) -> Network {
-        let picture = None;
-        *lock(&self.trace) = Trace::new(Some(writer), picture);
+        let no_timeline = None;
+        *lock(&self.trace) = Trace::new(Some(writer), no_timeline);
         self
     }
 
@@ -215,10 +216,11 @@ impl Network {
     ///
     /// If it is called outside of a simulation.
     pub async fn endpoint(&self, host: &str, port: u16) -> io::Result<Endpoint> {
-        let Some((host_number, _)) = (1..).zip(self.hosts.iter()).find(|(_, name)| *name == host) else {
+        let Some(host_index) = self.hosts.iter().position(|name| name == host) else {
             let reason = format!("{host} is not among the hosts of the network: {}", self.hosts.join(", "));
             return Err(io::Error::new(io::ErrorKind::NotFound, reason));
         };
+        let host_number = to_u64(host_index) + 1;
         let socket = self.socket(host, port)?;
         let (server_tls, client_tls) = tls::self_signed_configs(self.seed, &self.hosts)?;
         let server_config = self.server_config(server_tls)?;
@@ -263,7 +265,7 @@ impl Network {
 
     /// Opens a socket on the current turmoil host, whose name is `host`.
     ///
-    /// Faults treat a host that is not in `hosts` as [`Host::CLIENTS`].
+    /// Faults treat a host that was not passed to [`Network::new`] as [`Host::CLIENTS`].
     pub(crate) fn socket(&self, host: &str, port: u16) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         // The addresses are registered here, because turmoil resolves names only inside a running simulation.
         for (host_number, name) in (1..).zip(self.hosts.iter()) {

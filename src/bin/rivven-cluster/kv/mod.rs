@@ -88,6 +88,7 @@ enum Action {
     },
     /// List keys in byte order, one per line: key, tab, value.
     #[command(override_usage = "rivven-cluster kv list [OPTIONS] [--prefix <PREFIX>]")]
+    // `list` takes the positional key as a prefix, and its help shows only `--prefix`.
     #[command(mut_arg("key", |key| key.hide(true)))]
     List {
         #[command(flatten)]
@@ -167,6 +168,7 @@ impl Revision {
     }
 }
 
+/// Runs the `kv` subcommand.
 pub async fn kv(options: &Options) -> Result<ExitCode, Failure> {
     let client = options.action.connection().client()?;
     let result = execute(&client, &options.action).await;
@@ -176,8 +178,8 @@ pub async fn kv(options: &Options) -> Result<ExitCode, Failure> {
 
 async fn execute(client: &Client, action: &Action) -> Result<ExitCode, Failure> {
     match action {
-        Action::Get { keys: Keys::One(key), revision, raw, format, .. } => {
-            return read::get(client, key, revision.index(), *raw, format).await;
+        Action::Get { keys: Keys::One(key), revision, raw: omits_newline, format, .. } => {
+            return read::get(client, key, revision.index(), *omits_newline, format).await;
         }
         Action::Get { keys: keys @ Keys::Prefix(prefix), revision, format, .. } => {
             let pager = Pager::open(client, keys.range(), revision.index()).await?;
@@ -195,7 +197,10 @@ async fn execute(client: &Client, action: &Action) -> Result<ExitCode, Failure> 
             write::delete(client, keys, confirmation, *json).await?;
         }
         Action::List { keys, revision, limit, keys_only, count: count_only, format, .. } => {
-            let range = keys.as_ref().map_or_else(Range::all, Keys::prefix_range);
+            let range = match keys {
+                Some(keys) => keys.prefix_range(),
+                None => Range::all(),
+            };
             if *count_only {
                 // A bare number is valid JSON, so the format does not matter.
                 let key_count = client.count(range).await?;

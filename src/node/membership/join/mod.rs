@@ -8,7 +8,8 @@
 //! ```
 //!
 //! An *announcement* carries the [`Listing`] that the sender wants in the replicated *directory*: its address, the token that
-//! identifies its disk, and whether it is to vote. The response is a [`Notice`].
+//! identifies its disk, and whether it is to vote. It also says whether the sender's log is intact, new or lost ([`Life`]).
+//! The response is a [`Notice`]. `cx.formation` runs the bootstrap or the join, and its *standing* is its [`FormationState`].
 //!
 //! A joining node repeats its announcement, and each time the leader performs the next missing step. The progress is
 //! in the log, so a lost message, a failover or a restart costs only a retry.
@@ -131,8 +132,12 @@ impl JoinState {
             | FormationState::Damaged
             | FormationState::Removed => None,
         };
+        if announce_at.is_none() {
+            self.next_announcement_at = None;
+            return;
+        }
         // An announcement that is already scheduled keeps its time.
-        if announce_at.is_none() || self.next_announcement_at.is_none() {
+        if self.next_announcement_at.is_none() {
             self.next_announcement_at = announce_at;
         }
     }
@@ -153,6 +158,7 @@ impl JoinState {
         let interval = cx.election_timeout_max() * ANNOUNCEMENT_INTERVAL_ELECTION_TIMEOUTS;
         self.next_announcement_at = Some(cx.now + interval);
         let log_state = match cx.formation.standing() {
+            // `repairs` is set if a member joins again because its disk was damaged.
             FormationState::Joining { repairs: true, .. } => Life::Damaged,
             FormationState::Joining { repairs: false, .. } => Life::New,
             FormationState::Fresh
@@ -167,6 +173,7 @@ impl JoinState {
             life: log_state,
             proves: self.challenge_to_answer,
         };
+        // A node that is not a member always broadcasts.
         let leader = if cx.is_member(cx.config.id) { connected_leader(cx) } else { None };
         match leader {
             Some(leader) if leader == cx.config.id => append_listing_if_changed(cx, leader, cx.own_listing()),
@@ -201,7 +208,7 @@ impl JoinState {
         let next_challenge = cx.call_id(self.last_challenge_number + 1);
         // The same ID is sent until the node answers, because a new ID would invalidate an answer that is on its way.
         let challenge = *self.challenges.entry(node).or_insert(next_challenge);
-        // Only a new challenge has a higher number.
+        // The counter advances only if `next_challenge` was inserted.
         self.last_challenge_number = self.last_challenge_number.max(challenge.number);
         cx.send_notice(node, token, Notice::Prove(challenge));
     }
@@ -251,7 +258,7 @@ impl JoinState {
     /// The report takes effect when a majority of the voters that this node knows has sent it, so no single peer can
     /// stop a node. The node counts itself if its own log contains the removal. Until then it keeps running, because
     /// the others may need its vote to elect the leader that commits the removal (Raft thesis §4.2.2). A node without
-    /// a log only reports the removal as the reason why it cannot join.
+    /// a log only treats the report as a refusal of its join.
     pub(in crate::node) fn handle_removal_notice(&mut self, cx: &mut Context, from: NodeId) {
         let Some(raft) = &cx.raft else {
             let refusal = Refusal::WasRemoved { peer: from };
@@ -260,12 +267,11 @@ impl JoinState {
         let membership = raft.membership();
         let own_id = cx.config.id;
         let is_removal_in_log = raft.is_removal_in_log();
-        let removal_reported_by = &mut self.removal_reported_by;
         if from != own_id {
-            removal_reported_by.insert(from);
+            self.removal_reported_by.insert(from);
         }
-        removal_reported_by.retain(|node| membership.is_voter(*node));
-        let mut confirming_voters = removal_reported_by.clone();
+        self.removal_reported_by.retain(|node| membership.is_voter(*node));
+        let mut confirming_voters = self.removal_reported_by.clone();
         if is_removal_in_log {
             confirming_voters.insert(own_id);
         }
@@ -407,7 +413,7 @@ pub(in crate::node) fn next_join_step(
     log_state: Life,
     compatibility: Compatibility,
 ) -> JoinStep {
-    // The directory is out of date until all listings in the log are applied.
+    // Operators decide which members vote. A listing must not be derived from a directory that lacks such a decision.
     if !cx.has_applied_voting_decisions() {
         return JoinStep::Nothing;
     }
@@ -417,7 +423,7 @@ pub(in crate::node) fn next_join_step(
         return join_step_for_non_member(cx, raft, from, listing, log_state, compatibility);
     }
     let recorded_listing = cx.listing_of(from);
-    // `None` accepts any disk: an operator has added the node, and no disk has claimed the listing yet.
+    // `None` accepts any disk: an operator has added the node, which has not announced itself yet.
     let expected_token = match recorded_listing {
         Some(recorded) => recorded.claimed_by(),
         // An initial member that is not listed yet has the default token.
@@ -489,7 +495,7 @@ fn join_step_for_other_disk(
     let other_acknowledging_members: BTreeSet<NodeId> =
         other_active_members.intersection(&tracker.acknowledging_members(cx)).copied().collect();
     if !raft.membership().is_quorum(&other_acknowledging_members) {
-        // The suspension can commit once the other voters have fetched their state.
+        // Some voters are still fetching their state, and cannot acknowledge the suspension yet.
         return JoinStep::Nothing;
     }
     match raft.check_change(&Change::one(Step::Suspend(from))) {
@@ -514,9 +520,9 @@ pub(in crate::node) fn append_listing_if_changed(cx: &mut Context, node: NodeId,
     {
         return;
     }
-    let entry = seal_listing(cx.cluster_time(), node, listing);
+    let encoded_entry = seal_listing(cx.cluster_time(), node, listing);
     // A `Note` is a proposal without a caller.
-    cx.handle_raft(raft::Input::Note(entry));
+    cx.handle_raft(raft::Input::Note(encoded_entry));
 }
 
 #[cfg(test)]

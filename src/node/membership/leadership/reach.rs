@@ -2,7 +2,7 @@
 //!
 //! A connection proves nothing about the opposite direction, so a member is *reached* only if it responds: to a heartbeat, or else
 //! to a [probe](crate::node::health::readiness). A follower probes only if it has a leadership priority, or while its leader
-//! reports an unreached member.
+//! reports an unreached member. A *report* lists the members that its sender does not reach.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ pub(in crate::node) struct Reach {
     last_response_at: SortedMap<NodeId, Instant>,
     /// The latest report of each other voter.
     reports: SortedMap<NodeId, ReachReport>,
-    /// The members that this node did not reach at its last review. Empty if that review did not measure.
+    /// The members that this node does not reach. Empty while it has no reason to measure.
     unreached: BTreeSet<NodeId>,
 }
 
@@ -53,17 +53,16 @@ impl Reach {
     /// Measures the reach of this node if the choice of the leader can depend on it, and reports the result.
     ///
     /// A leader with an unreached member reports to the voters that it reaches. A follower responds to that report if it
-    /// `may_report_reach`.
+    /// `may_report_reach`. `has_priority` says whether this node has a leadership priority.
     pub(super) fn review(&mut self, cx: &mut Context, has_priority: bool, may_report_reach: bool) {
         self.last_response_at.retain(|_, responded_at| cx.now < *responded_at + measurement_ttl(cx));
         self.reports.retain(|_, report| cx.now < report.received_at + measurement_ttl(cx));
         self.unreached.clear();
         let is_voter = cx.is_voter(cx.config.id);
         // A report from the leader is also its request for this node's report.
+        let may_respond = may_report_reach && !cx.is_leader();
         let requesting_leader = match cx.leader() {
-            Some(leader) if may_report_reach && !cx.is_leader() && self.reports.contains_key(&leader) => {
-                Some(leader)
-            }
+            Some(leader) if may_respond && self.reports.contains_key(&leader) => Some(leader),
             Some(_) | None => None,
         };
         // A new leader does not measure yet, because the first responses are still in flight.
@@ -77,8 +76,10 @@ impl Reach {
         self.measure(cx);
         let recipients: Vec<NodeId> = if cx.is_leader() && !self.unreached.is_empty() {
             other_voters(cx).into_iter().filter(|voter| !self.unreached.contains(voter)).collect()
+        } else if let Some(leader) = requesting_leader {
+            vec![leader]
         } else {
-            requesting_leader.into_iter().collect()
+            Vec::new()
         };
         for node in recipients {
             cx.send_to(node, PeerMessage::Unreached(self.unreached.clone()));
@@ -105,6 +106,7 @@ impl Reach {
 
     /// Fills `unreached`, and probes the members without a recent response. A follower skips its leader, which Raft monitors.
     fn measure(&mut self, cx: &mut Context) {
+        // The interval is the shortest election timeout.
         let probe_interval = cx.config.timing.election_timeout.start;
         let members: Vec<NodeId> = cx.other_members().filter(|node| Some(*node) != cx.leader()).collect();
         for node in members {

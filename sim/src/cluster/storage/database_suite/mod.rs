@@ -1,7 +1,10 @@
 //! The tests that every [`Database`] must pass. [`database_suite!`](crate::database_suite) runs them all.
 //!
 //! Each test compares a database with a reference that gets the same commands on a disk without faults. Transactions
-//! are numbered from 1, and a commit has the number of its transaction. Commit 0 is the new database.
+//! are numbered from 1, and a commit has the number of its transaction. Commit 0 is the new database. A *history* has the
+//! contents of the reference after each commit. A *view* is a read-only snapshot of a database.
+//!
+//! A database is kept on a [`Medium`]. [`Medium::cut`] simulates a crash at a random point since the last [`Medium::settle`].
 
 mod child;
 mod failed_sync;
@@ -32,7 +35,7 @@ const KILL_COUNT: usize = 40;
 const ROWS_PER_RESTART: usize = 2;
 /// Length of each read while the file of a view is copied, in bytes.
 const READ_BYTES: usize = 64 * 1024;
-/// All kinds of crashes: a killed process, and the three kinds of power loss.
+/// All crash modes: a killed process, and the three kinds of power loss.
 const CRASH_KINDS: [CrashMode; 4] =
     [CrashMode::Killed, CrashMode::Lost, CrashMode::Torn, CrashMode::Reordered];
 
@@ -85,14 +88,16 @@ pub fn commits_are_atomic<R: DatabaseRig>(seed: u64) {
 fn commit_until_killed<R: DatabaseRig>(plan: &KillPlan, seed: u64) {
     let medium = R::Medium::from_path(&plan.path).expect("it has a path");
     let mut database = create_database::<R>(&medium);
+    // The kill comes only after this transaction is committed.
+    let last_safe_transaction = plan.last_survived;
     // Some engines write only when they sync, so they need synced commits. Other engines need unsynced commits, or
     // nearly every kill would hit the wait for the disk. So half of the children sync every commit.
-    let syncs_every_commit = plan.last_survived.is_multiple_of(2);
+    let syncs_every_commit = last_safe_transaction.is_multiple_of(2);
     // Only the kill ends this loop.
     for transaction in 1..u64::MAX {
         apply_transaction::<R>(&mut database, seed, transaction);
-        // All children sync transaction `last_survived - 1`, which the parent then expects to find.
-        let must_sync = syncs_every_commit || transaction + 1 == plan.last_survived;
+        // All children sync the transaction before the last safe one, which the parent then expects to find.
+        let must_sync = syncs_every_commit || transaction + 1 == last_safe_transaction;
         plan.run_commit(transaction, || commit(&mut database, transaction, must_sync));
     }
 }
@@ -302,7 +307,7 @@ fn install_as_file(database: &mut impl Database, medium: &impl Medium, bytes: &[
     database.install_file(&ReceivedFile::new(FILE_NAME, &rename_durably)).expect(NO_FAULT);
 }
 
-/// Checks that a crash in `clear` or `install_file` leaves either the old or the new contents.
+/// Checks that a crash in `clear_as` or `install_file` leaves either the old or the new contents. Tries each crash mode twice.
 fn replacements_are_atomic<R: DatabaseRig>(view: &VersionedView, seed: u64) {
     let mut rng = Seed::new(seed).stream("replacements", 0);
     for crash_mode in CRASH_KINDS.repeat(2) {

@@ -25,6 +25,7 @@ const CHECK_INTERVAL_MILLIS: u64 = 200;
 /// Time within which a healthy cluster serves again after an action of its operator.
 const WAIT_TIMEOUT_MILLIS: u64 = 12_000;
 
+/// All hosts, and what the operator knows about production.
 pub(super) struct Site {
     pub(super) fleet: Fleet,
     pub(super) marks: MarkCounts,
@@ -38,7 +39,7 @@ pub(super) struct Site {
     pub(super) members_expected_down: BTreeSet<NodeId>,
     /// The present and former hosts of the members.
     pub(super) hosts_used_by_production: BTreeSet<HostNumber>,
-    /// The installation from which each new node is derived.
+    /// The configuration, the binary and the disk from which each new node is derived.
     template: Installation,
 }
 
@@ -51,9 +52,11 @@ impl Site {
         config.limits.founding_delay = Duration::from_millis(400);
         config.limits.snapshot_entries = fleet.pick(&[4, 30, 1000]);
         config.limits.retained_entries = 2;
+        // In one of four runs, production stays at a level at which it does not record copies.
         config.limits.feature_level_max =
             fleet.pick(&[COPIES_RECORDED_LEVEL - 1, FEATURE_LEVEL, FEATURE_LEVEL, FEATURE_LEVEL]);
         config.partitioning = fleet.rng.chance(1, 4).then(Partitioning::default);
+        // The initial state machine stands for the installed binary.
         let binary = Journal { rules: Rules::default(), commands: Vec::new() };
         Site {
             fleet,
@@ -90,7 +93,8 @@ impl Site {
     pub(super) fn stop_member(&mut self, member: NodeId) {
         self.members_expected_down.insert(member);
         self.fleet.stop(self.member_hosts[&member]);
-        // At lower levels, production knows only in memory which test systems are copies, and a stop can lose that.
+        // Production recognizes a test system as a copy once it has run beside a member for some time. At lower levels,
+        // production keeps this knowledge only in memory, so the stop of a member can lose it.
         if self.template.config.limits.feature_level_max < COPIES_RECORDED_LEVEL {
             self.takeover_model.reset_coexistence_except(member);
         }
@@ -129,9 +133,10 @@ impl Site {
         })
     }
 
+    /// Returns the host of the leader of production. The test systems have leaders of their own.
     pub(super) fn leader_host(&self) -> Option<HostNumber> {
-        let hosts = self.active_member_hosts();
-        self.fleet.leader_hosts().into_iter().find(|host| hosts.contains(host))
+        let active_hosts = self.active_member_hosts();
+        self.fleet.leader_hosts().into_iter().find(|host| active_hosts.contains(host))
     }
 
     /// Lets time pass, and checks that production loses no member.
@@ -166,6 +171,7 @@ impl Site {
         });
         let command_index = self.commit_command();
         self.wait_for("all of its nodes apply a command", |site| {
+            // After a takeover, there is no command to wait for.
             let Some(command_index) = command_index else { return true };
             site.active_member_hosts()
                 .into_iter()

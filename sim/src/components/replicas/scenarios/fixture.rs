@@ -154,6 +154,7 @@ impl Fixture {
         let command = Command::BeginShutdown {
             node: node_id(node),
             epoch: node_metadata.epoch,
+            // The expected version of the node's metadata.
             seen: node_metadata.changed,
         };
         assert!(self.world.commit_metadata(command).is_ok(), "it may stop");
@@ -171,7 +172,7 @@ impl Fixture {
         self.world.metadata.node(node_id(node)).expect("it is registered").epoch
     }
 
-    /// Crashes a process. Its disk keeps what was synced.
+    /// Crashes a process. Its disk keeps what was synced, and a sync in progress is lost.
     pub(super) fn crash(&mut self, node: u64) {
         self.world.hosts[host_index(node)].pending_sync = None;
         self.world.crash(host_index(node));
@@ -248,7 +249,7 @@ impl Fixture {
         self.world.fetch(host_index(node));
     }
 
-    /// Lets a node apply all of the metadata.
+    /// Lets a node apply the latest *view*, which is a version of the partition's metadata.
     pub(super) fn apply_metadata(&mut self, node: u64) {
         let latest_view_index = self.world.latest_view_index();
         self.world.apply_view(host_index(node), latest_view_index);
@@ -292,6 +293,7 @@ impl Fixture {
     }
 
     fn is_deliverable(&self, packet: &Packet) -> bool {
+        // A packet names hosts by their indexes, and a link names nodes by their numbers.
         let node_of = |index: usize| self.world.hosts[index].node.value();
         let is_connected = |from: u64, to: u64| !self.cut_links.contains(&Link { from, to });
         match packet {
@@ -300,6 +302,7 @@ impl Fixture {
             Packet::Fetched { to, fetched, .. } => {
                 match self.world.leaders_by_epoch.get(&fetched.fetch.leader_epoch) {
                     Some(leader) => is_connected(leader.value(), node_of(*to)),
+                    // Without a known sender, no cut link applies.
                     None => true,
                 }
             }
@@ -351,7 +354,7 @@ impl Fixture {
         self.world.check_invariants();
     }
 
-    /// Lets a leader delete the records before `new_start`.
+    /// Lets a leader delete the records before the offset `new_start`.
     pub(super) fn trim(&mut self, node: u64, new_start: u64) {
         self.world.trim_to(host_index(node), new_start);
         self.world.check_invariants();
