@@ -22,6 +22,7 @@ pub const VALUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum size in bytes of a value that [`decode_state`] and [`decode_prefix`] accept.
 pub const STATE_BYTES_MAX: usize = 64 * 1024 * 1024 * 1024;
 
+/// The configuration of bincode. Its limit applies only to decoding.
 const FORMAT: Configuration<LittleEndian, Varint, Limit<VALUE_BYTES_MAX>> =
     bincode::config::standard().with_limit::<VALUE_BYTES_MAX>();
 
@@ -69,7 +70,8 @@ pub(crate) fn try_encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError>
 /// Returns whether a value is encoded as these bytes.
 pub(crate) fn is_encoding_of<T: Serialize>(value: &T, bytes: &[u8]) -> bool {
     let mut writer = ComparingWriter { expected: bytes };
-    bincode::serde::encode_into_writer(value, &mut writer, FORMAT).is_ok() && writer.expected.is_empty()
+    let is_prefix = bincode::serde::encode_into_writer(value, &mut writer, FORMAT).is_ok();
+    is_prefix && writer.expected.is_empty()
 }
 
 /// A writer that fails at the first write that differs from the expected bytes.
@@ -146,7 +148,7 @@ impl bincode::enc::write::Writer for BoundedWriter {
     }
 }
 
-/// Encodes a value into the spare capacity of `buffer`, which must be empty. Values from one buffer share its memory.
+/// Encodes a value into the spare capacity of `buffer`, which must be empty. Values from one buffer share its allocation.
 ///
 /// # Panics
 ///

@@ -57,6 +57,7 @@ pub(crate) fn find_key(text: &str) -> Option<Range<usize>> {
     if binary_characters.clone().count() >= BINARY_CHARACTERS_MIN {
         suspicious_ranges.extend(binary_characters.map(|(start, character)| start..start + character.len()));
     }
+    // Without a suspicious range, there is no key. Otherwise one range covers them all.
     let start = suspicious_ranges.iter().map(|range| range.start).min()?;
     let end = suspicious_ranges.iter().map(|range| range.end).max()?;
     Some(start..end)
@@ -111,7 +112,7 @@ fn looks_random(window: &[u8]) -> bool {
         && lowercase_count >= LETTERS_PER_CASE_MIN
 }
 
-/// Returns whether two characters are in different ones of the classes upper case, lower case and digit.
+/// Returns whether two alphanumeric characters differ in their class: upper case, lower case or digit.
 fn is_class_change(left: u8, right: u8) -> bool {
     let has_same_class = (left.is_ascii_uppercase() && right.is_ascii_uppercase())
         || (left.is_ascii_lowercase() && right.is_ascii_lowercase())
@@ -119,6 +120,7 @@ fn is_class_change(left: u8, right: u8) -> bool {
     left.is_ascii_alphanumeric() && right.is_ascii_alphanumeric() && !has_same_class
 }
 
+/// Returns `text` with a placeholder instead of each join token.
 fn redact_tokens(text: &str) -> String {
     let mut parts = text.split(TOKEN_PREFIX);
     // Each part but the first follows a prefix, and so may begin with the body of a token.

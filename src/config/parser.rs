@@ -1,4 +1,6 @@
 //! Parses the `cluster` section of a file, and validates it.
+//!
+//! A *key* is a YAML key, unless it is called a private key. The `read_*` functions convert keys into validated settings.
 
 use core::str::FromStr;
 use core::time::Duration;
@@ -285,7 +287,7 @@ fn explain_error(error: &str, source_line: Option<&str>) -> String {
     }
 }
 
-/// Returns the two keys that have no default, or an error that names all that are missing.
+/// Returns `node_id` and `bind_address`, which have no default, or an error that names each missing key.
 fn required_keys(cluster: &Cluster) -> Result<(&Spanned<u64>, &Spanned<String>), ConfigError> {
     if let Some(node_id) = &cluster.node_id
         && let Some(bind_address) = &cluster.bind_address
@@ -326,7 +328,7 @@ fn read_timing(raft: &Raft) -> Result<Timing, ConfigError> {
                 ("cluster.raft.election_timeout_min_ms", configured_min)
             }
         };
-        // The file may omit the invalid key, which then has its default. The error then has the line of a related key.
+        // If the file omits the offending key, its default is at fault, and the error gets the line of a related key.
         let line = offending_value
             .or(configured_min)
             .or(configured_max)
@@ -403,13 +405,15 @@ fn read_gossip_timing(gossip: &Gossip) -> Result<swim::Timing, ConfigError> {
     let default = swim::Timing::LAN;
     let configured_period = gossip.protocol_period_ms.as_ref();
     let period = configured_period.map_or(default.period, |millis| Duration::from_millis(millis.value));
-    let suspect_timeout =
-        gossip.suspect_timeout_ms.as_ref().map(|millis| Duration::from_millis(millis.value));
+    let suspicion_min = match &gossip.suspect_timeout_ms {
+        Some(millis) if millis.value > 0 => Some(Duration::from_millis(millis.value)),
+        // An omitted key or 0 selects the default, which grows with the size of the cluster.
+        Some(_) | None => None,
+    };
     let timing = swim::Timing {
         period,
         probe_timeout: default.probe_timeout.min(period / 2),
-        // 0 selects the default, which grows with the size of the cluster.
-        suspicion_min: suspect_timeout.filter(|timeout| !timeout.is_zero()),
+        suspicion_min,
         ..default
     };
     timing.validate().map_err(|error| ConfigError {
@@ -477,7 +481,7 @@ fn parse_name<T: FromStr<Err = NameError>>(
     T::from_str(&configured.value).map_err(|error| invalid_value(key, configured, &error.to_string()))
 }
 
-/// Returns the warnings that depend on which keys the file has. [`Settings`] cannot tell an omitted key from its default.
+/// Returns the warnings about keys that lack their intended effect. [`Settings`] cannot tell an omitted key from its default.
 fn key_warnings(cluster: &Cluster) -> Vec<String> {
     let uses_rack = cluster.gossip.is_some() || cluster.partitioning.is_some();
     let raises_retained_bytes = cluster

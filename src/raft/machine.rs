@@ -78,7 +78,7 @@ pub struct Raft {
     pub(super) promise: Promise,
     /// Snapshot that raft-rs has accepted, but has not returned in a `Ready` yet.
     pub(super) installing_snapshot: Option<Snapshot>,
-    /// Write of the record that names an installed snapshot as the current one, until it is durable.
+    /// The write that makes an installed snapshot the current one on disk, until it is durable.
     pub(super) pending_snapshot_record: Option<PendingSnapshotRecord>,
     /// Committed membership changes that are not applied yet, each with the position of its entry.
     pub(super) unapplied_changes: VecDeque<(Position, Change)>,
@@ -93,7 +93,7 @@ pub struct Raft {
     pub(super) applicable_index: u64,
     /// Whether the caller reads committed entries from the log at its own pace, instead of getting them as outputs.
     pub(super) caller_reads_entries: bool,
-    /// Number of rejected messages, by reason.
+    /// Number of refused messages, by reason.
     pub(super) refusals: BTreeMap<Refusal, u64>,
     /// For each follower, the send time of the latest periodic heartbeat after which it has responded.
     pub(super) answered_heartbeat_at: SortedMap<NodeId, Instant>,
@@ -133,9 +133,9 @@ impl Raft {
         let log = recovered.into_log(id)?;
         let config = configure(id, timing, flow, log.snapshot_at().index);
         let mut raw = RawNode::new(&config, log, &logger::bridge()).expect("a validated configuration");
-        let timeout_range = election::duration_to_ticks(timing.election_timeout.start)
+        let election_timeout_ticks = election::duration_to_ticks(timing.election_timeout.start)
             ..election::duration_to_ticks(timing.election_timeout.end);
-        let clock = ElectionClock::start(seed, timeout_range, now, &mut raw);
+        let clock = ElectionClock::start(seed, election_timeout_ticks, now, &mut raw);
         let soft_state = SoftState { role: Role::Follower, term: hard_state.term, leader: None };
         Ok(Raft {
             raw,
@@ -197,7 +197,8 @@ impl Raft {
     /// Returns the index of the first entry in memory. If there is none, returns the index that the next entry will get.
     #[must_use]
     pub fn first_entry(&self) -> LogIndex {
-        self.raw.store().start().index.next()
+        let last_compacted = self.raw.store().start();
+        last_compacted.index.next()
     }
 
     /// Returns up to `entries_max` committed entries from the in-memory log, starting at index `from`.
@@ -240,7 +241,7 @@ impl Raft {
         self.raw.store().count_fitting(last_index, count_max, bytes_max)
     }
 
-    /// Returns the number of rejected messages, by reason.
+    /// Returns the number of refused messages, by reason.
     #[must_use]
     pub fn refusals(&self) -> &BTreeMap<Refusal, u64> {
         &self.refusals
@@ -331,7 +332,7 @@ impl Raft {
         !has_write_in_flight && !has_unstable_data && raft_log.persisted == raft_log.last_index()
     }
 
-    /// Counts a message that this machine or its caller has rejected, and reports it as [`Output::Refused`].
+    /// Counts a message that this machine or its caller has refused, and reports it as [`Output::Refused`].
     pub fn count_refusal(&mut self, from: NodeId, refusal: Refusal) {
         *self.refusals.entry(refusal).or_default() += 1;
         self.outputs.push_back(Output::Refused { from, refusal });
@@ -373,7 +374,7 @@ impl Raft {
         }
     }
 
-    /// Handles the equivalent of `count` [`Input::Note`]s with the same command, in one step.
+    /// Appends `count` internal entries with the same command in one step, like as many [`Input::Note`]s.
     pub(crate) fn append_internal_entries(&mut self, now: Instant, command: Bytes, count: usize) {
         self.begin_input(now);
         self.propose_internal(command, count);
@@ -393,8 +394,9 @@ impl Raft {
     }
 
     fn handle_persisted(&mut self, last_durable: ReadyNumber) {
-        let raft_rs_number = self.outstanding.mark_durable(last_durable);
-        self.raw.on_persist_ready(raft_rs_number);
+        // raft-rs numbers its `Ready`s differently.
+        let raft_rs_ready_number = self.outstanding.mark_durable(last_durable);
+        self.raw.on_persist_ready(raft_rs_ready_number);
         // Forget each pending write that is now durable.
         self.pending_vote_write.take_if(|ready| *ready <= last_durable);
         self.pending_append_write.take_if(|ready| *ready <= last_durable);
@@ -443,6 +445,7 @@ impl Raft {
     pub(crate) fn advance_clock(&mut self, now: Instant, may_lead: bool) {
         self.set_time(now);
         self.raw.mut_store().begin_step();
+        // A step yields only with committed entries left.
         let has_entries_to_output = core::mem::take(&mut self.has_yielded);
         let must_delay_campaign = self.promise.is_active(now)
             || self.clock.is_election_waiting_for_sync(now, &self.raw)
@@ -497,8 +500,12 @@ impl Machine for Raft {
         match input {
             Input::Message { from, message } => self.handle_message(from, message),
             Input::Propose(proposals) => self.handle_proposals(proposals),
-            Input::Note(command) => self.propose_internal(command, 1),
+            Input::Note(command) => {
+                let entry_count = 1;
+                self.propose_internal(command, entry_count);
+            }
             Input::ReadIndex(round) => {
+                // The new round replaces the one in progress.
                 self.outputs.extend(self.reads.abort());
                 self.outputs.extend(self.reads.begin(round, &mut self.raw));
             }

@@ -122,6 +122,7 @@ pub struct LeaveOptions {
     confirmation: Confirmation,
 }
 
+/// Runs a subcommand of `member`.
 pub async fn members(options: &Options) -> Result<(), Failure> {
     match &options.action {
         Action::List { connection, json } => list(connection, *json).await,
@@ -176,7 +177,7 @@ async fn connect_to_leader(connection: &ConnectionOptions) -> Result<(Client, Me
 
 /// Returns whether the leader itself has answered. `members.leader` is no proof, because a follower may name a dead leader.
 fn is_from_leader(members: &Members) -> bool {
-    // Only a leader knows the match indexes.
+    // Only a leader knows the match indexes, which are in `matched`.
     members.members.iter().any(|member| member.matched.is_some())
 }
 
@@ -192,8 +193,8 @@ async fn warn_of_removals(
     steps: &[Step],
 ) -> Result<Consequences, Failure> {
     let leaving_nodes: Vec<NodeId> = Change::Steps(steps.to_vec()).leavers().collect();
-    let removes_any_new_node = leaving_nodes.iter().any(|node| !members.removed.contains(node));
-    if !removes_any_new_node {
+    let has_nothing_to_remove = leaving_nodes.iter().all(|node| members.removed.contains(node));
+    if has_nothing_to_remove {
         return Ok(Consequences::default());
     }
     let consequences = match client.metadata().await {
@@ -270,7 +271,7 @@ async fn cancel(connection: &ConnectionOptions, node: NodeId) -> Result<(), Fail
     let is_joining = pending_joins.iter().any(|pending_join| pending_join.node == node);
     // An interrupted cancellation leaves a learner that has never answered.
     let is_pending = is_joining || member.is_some_and(has_never_answered);
-    let is_voter = member.is_some_and(|member| member.part != Part::Learner);
+    let is_voter = member.is_some_and(|member| matches!(member.part, Part::Voter | Part::Outgoing));
     let can_cancel = is_pending && !is_voter;
     // Repeating a completed cancellation succeeds.
     let is_removed = members.removed.contains(&node);

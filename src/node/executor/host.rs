@@ -1,8 +1,10 @@
 //! The node's access to its state machine.
 //!
-//! The [executor](super) *lends* the state machine to a background job, which precomputes the results of one *task*. Each
-//! method here returns the next precomputed result if there is one, and otherwise calls the state machine. In both cases it
-//! passes the value to the flight recorder, so that a [`StandIn`](crate::flight::StandIn) can return it in a replay.
+//! The [executor](super) *lends* the state machine to a background job, which precomputes the results of one *task*. A
+//! [`Work`] is the code of a job, which the driver runs.
+//!
+//! Each method here returns the next precomputed result if there is one, and otherwise calls the state machine. In both cases
+//! it passes the value to the flight recorder, so that a [`StandIn`](crate::flight::StandIn) can return it in a replay.
 
 use core::cell::{Cell, OnceCell};
 
@@ -43,9 +45,9 @@ pub(in crate::node) struct Host<T: ?Sized> {
     results: Results,
     /// `Some` if the state machine must stay on this thread.
     local_executor: Option<LocalExecutor>,
-    /// Whether the state has changed since the last call of `change_summary`.
+    /// Whether the state has changed since the last [`ChangeSummary`].
     has_unreported_change: bool,
-    /// Whether a snapshot has replaced the state since the last call of `change_summary`, so that any key may have changed.
+    /// Whether a snapshot has replaced the state since the last [`ChangeSummary`], so that any key may have changed.
     is_state_replaced: bool,
     /// Passes the results of the state machine to the flight recorder.
     pub(in crate::node) capture: ResultCapture,
@@ -90,6 +92,8 @@ impl Host<dyn Slot + '_> {
     }
 
     /// Returns the work that drops the state machine and `state_copies` on another thread. The host is unusable afterwards.
+    ///
+    /// Returns `None` if the slot does not allow that.
     pub(in crate::node) fn dispose(&mut self, state_copies: impl Send + 'static) -> Option<Work> {
         let results = core::mem::take(&mut self.results);
         let authorizer = self.authorizer.take();
@@ -141,6 +145,8 @@ impl Host<dyn Slot + '_> {
     }
 
     /// Returns the work that carries out a task. The state machine moves into that work, unless it must stay on this thread.
+    ///
+    /// Returns `None` if the slot does not allow lending, or has lent the state machine already.
     pub(in crate::node) fn lend(&mut self, task: ExecutorTask) -> Option<Work> {
         let work = if let Some(local_executor) = &mut self.local_executor {
             local_executor.task = Some(task);
@@ -155,14 +161,16 @@ impl Host<dyn Slot + '_> {
         Some(work)
     }
 
-    /// Carries out the task of a local state machine. Returns the number of its entries or read-only calls that are done.
+    /// Carries out the waiting task of a state machine that stays on this thread, if there is such a task.
+    ///
+    /// Returns the number of entries or read-only calls that the task has completed.
     pub(in crate::node) fn run_local(&mut self, should_continue: &mut dyn FnMut() -> bool) -> Option<usize> {
         let local_executor = self.local_executor.as_mut()?;
         let task = local_executor.task.take()?;
         Some(task.run(self.slot.machine_mut(), &mut local_executor.results, should_continue))
     }
 
-    /// Takes the results of a task that has ended, and the state machine.
+    /// Takes the state machine back from a task that has ended, and keeps the task's results.
     pub(in crate::node) fn take_back(&mut self) {
         if !self.is_task_handed_out {
             return;
@@ -222,7 +230,7 @@ impl Host<dyn Slot + '_> {
         Some(summary)
     }
 
-    /// Returns the numbers of the waiting queries that a change wakes up. A replay takes them from the recording.
+    /// Returns the numbers of the waiting queries that a change *releases*, or wakes up. A replay takes them from the recording.
     pub(in crate::node) fn released_queries(&self, find_released: impl FnOnce() -> Vec<u64>) -> Vec<u64> {
         let query_numbers = match self.slot.replay() {
             Some(replay) => replay.released(),
@@ -244,7 +252,7 @@ impl Host<dyn Slot + '_> {
         match &outcome {
             QueryOutcome::Answer(answer) => self.capture.record_answer(answer),
             QueryOutcome::WaitsForKey(_) => self.capture.record_waiting_query(),
-            QueryOutcome::Deferred(_) => self.capture.record_frozen_query(),
+            QueryOutcome::Deferred(_frozen_state) => self.capture.record_frozen_query(),
             QueryOutcome::Panicked(error) => self.capture.record_failure(&error.message),
         }
         outcome
@@ -258,7 +266,7 @@ impl Host<dyn Slot + '_> {
         grows
     }
 
-    /// Hashes the state at a mark of the [comparison](crate::node::divergence::comparison).
+    /// Hashes the state at a *mark*, a point in the log at which all nodes [compare](crate::node::divergence::comparison) their states.
     ///
     /// `answers_hash`, the hash of the answers since the last mark, is recorded too. A replay overwrites it with the recorded
     /// value, because the answers in a recording may be redacted, and then have another hash.
@@ -279,22 +287,21 @@ impl Host<dyn Slot + '_> {
         } else {
             calls::hash_state(self.machine(), hash_options)
         };
-        match &hash_outcome.hash {
-            Ok(state_hash) => {
-                self.capture.record_hashes(Hashes { answers: *answers_hash, state: *state_hash }, None)
-            }
-            Err(error) => {
-                self.capture.record_hashes(Hashes { answers: *answers_hash, state: None }, Some(error))
-            }
-        }
+        let state_hash = match &hash_outcome.hash {
+            Ok(state_hash) => *state_hash,
+            Err(_) => None,
+        };
+        let decode_error = hash_outcome.hash.as_ref().err();
+        self.capture.record_hashes(Hashes { answers: *answers_hash, state: state_hash }, decode_error);
         hash_outcome
     }
 
+    /// Returns an immutable copy of the state.
     pub(in crate::node) fn freeze(&mut self) -> calls::FrozenCopy {
         self.take_frozen_copy().unwrap_or_else(|| calls::freeze(self.machine()))
     }
 
-    /// Takes the function that hashes the rows on disk, as they were at the last audit.
+    /// Takes the function that hashes the rows on disk, as they were at the last [`ExecutorTask::Audit`].
     pub(in crate::node) fn take_row_hasher(&mut self) -> Option<RowHasher> {
         self.results.row_hasher.take()
     }
@@ -329,10 +336,9 @@ impl Host<dyn Slot + '_> {
     /// Swaps the state with one that a job has decoded. Returns `false` if the state machine does not support that.
     pub(in crate::node) fn swap_state(&mut self, decoded: &mut Decoded) -> Result<bool, RestoreFailure> {
         let result = catch_panic(|| self.machine_mut().exchange(decoded)).map_err(RestoreFailure::Panic);
-        match &result {
-            Ok(true) => self.on_restored(None),
-            Ok(false) => {}
-            Err(failure) => self.on_restored(Some(failure)),
+        let is_unsupported = matches!(result, Ok(false));
+        if !is_unsupported {
+            self.on_restored(result.as_ref().err());
         }
         result
     }

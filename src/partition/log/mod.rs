@@ -11,7 +11,10 @@
 //! trim falls within a batch, the store keeps the whole batch. An [`Entry`] of this module is a stored batch, not a Raft entry.
 //!
 //! [`Logs`] implements these rules for all logs of a store, and holds either the records or their locations on disk.
-//! `Logs<Bytes>`, which holds the records, is the reference model: every store must return the same batches.
+//! `Logs<Bytes>`, which holds the records, is the reference model: every store must return the same batches. `Logs<()>` has
+//! only the headers of the batches.
+//!
+//! A [`Change`] applies an *operation*, a [`What`], to one log. [`Stored`] is the *summary* of a log.
 //!
 //! # Tombstones
 //!
@@ -167,6 +170,7 @@ impl<T> Logs<T> {
                 }
             }
             What::Restart(start) => {
+                // An empty log replaces the old one.
                 self.by_partition.insert(partition, Log::new(*start));
             }
             What::Committed(high_watermark) => {
@@ -190,13 +194,17 @@ impl<T> Logs<T> {
     #[must_use]
     pub fn map<U>(&self, convert: impl Fn(&T) -> U) -> Logs<U> {
         let convert_entry = |entry: &Entry<T>| entry.with(convert(&entry.records));
-        let convert_log = |(partition, log): (&PartitionId, &Log<T>)| {
+        let convert_log = |log: &Log<T>| {
             let Log { start, end, high_watermark, .. } = *log;
             let batches = log.batches.iter().map(convert_entry).collect();
-            (*partition, Log { start, end, high_watermark, batches })
+            Log { start, end, high_watermark, batches }
         };
         Logs {
-            by_partition: self.by_partition.iter().map(convert_log).collect(),
+            by_partition: self
+                .by_partition
+                .iter()
+                .map(|(partition, log)| (*partition, convert_log(log)))
+                .collect(),
             room: self.room,
             space_for_entries: self.space_for_entries,
             summaries: self.summaries.clone(),
@@ -265,9 +273,10 @@ impl<T> Logs<T> {
     /// Returns the summary of each log, which a node needs at startup.
     #[must_use]
     pub fn stored(&self) -> Vec<Stored> {
-        let summarize = |(partition, log): (&PartitionId, &Log<T>)| {
-            let mut summary = Stored::new(*partition, log.start, log.high_watermark);
+        let summarize = |partition: PartitionId, log: &Log<T>| {
+            let mut summary = Stored::new(partition, log.start, log.high_watermark);
             match &self.summaries {
+                // A log has one summary for each run of consecutive batches.
                 Some(summaries) => summaries.merge_runs_into(&mut summary),
                 None => {
                     for batch in &log.batches {
@@ -277,7 +286,7 @@ impl<T> Logs<T> {
             }
             summary
         };
-        self.by_partition.iter().map(summarize).collect()
+        self.by_partition.iter().map(|(partition, log)| summarize(*partition, log)).collect()
     }
 }
 
@@ -319,6 +328,7 @@ impl<T> Log<T> {
                 break;
             }
         }
+        // A truncation neither extends the log, nor moves its end before its start.
         self.end = self.end.min(end).max(self.start);
         self.high_watermark = self.high_watermark.min(self.end);
         self.drop_trimmed();
@@ -344,7 +354,8 @@ impl<T> Log<T> {
     #[must_use]
     pub fn find(&self, first_offset: Offset) -> Option<&Entry<T>> {
         let position = self.batches.partition_point(|batch| batch.first < first_offset);
-        self.batches.get(position).filter(|batch| batch.first == first_offset)
+        let batch = self.batches.get(position)?;
+        (batch.first == first_offset).then_some(batch)
     }
 
     /// Returns whether the batches cover the log from start to end without a gap.

@@ -1,4 +1,7 @@
 //! Salvage: reads the intact parts of a damaged log, without changing it.
+//!
+//! A *record* here is a record of a segment: one write batch, or the node's state. The records of a partition are the *payload*
+//! of a batch.
 
 use super::content::{DecodedRecord, LoadedSegment, SegmentError, read_with_bad_blocks_zeroed};
 use super::format::{Record, State};
@@ -64,7 +67,7 @@ impl<F: Folder> Salvage<F> {
         let unprefixed_names: Vec<String> =
             file_names.iter().filter_map(|name| name.strip_prefix(prefix)).map(str::to_owned).collect();
         let owner_hash = hash_owner(owner);
-        let place = folder.place();
+        let folder_path = folder.place();
         let mut salvage = Salvage {
             folder,
             file_prefix: prefix.to_owned(),
@@ -77,7 +80,7 @@ impl<F: Folder> Salvage<F> {
         };
         let mut has_valid_record = false;
         for segment_number in segment_numbers(&unprefixed_names) {
-            // A gap is a small file that replaces a damaged segment. If it is damaged too, the segment is tried.
+            // A gap is a small file that replaces a damaged segment. If that file is damaged too, the segment is read.
             if let Ok(Some(gap)) = Gap::load_with_prefix(&salvage.folder, prefix, segment_number, owner_hash)
             {
                 salvage.apply_gap(&gap);
@@ -102,16 +105,16 @@ impl<F: Folder> Salvage<F> {
                     tracing::warn!("{name} is missing, and the file that replaces it is damaged")
                 }
                 Err(error @ (SegmentError::Io(_) | SegmentError::OtherOwner)) => {
-                    return Err(error.into_storage_error(&place, segment_number));
+                    return Err(error.into_storage_error(&folder_path, segment_number));
                 }
                 Err(error @ (SegmentError::Header(_) | SegmentError::Damaged(_))) => {
-                    tracing::warn!("{}", error.into_storage_error(&place, segment_number))
+                    tracing::warn!("{}", error.into_storage_error(&folder_path, segment_number))
                 }
             }
         }
         if !has_valid_record {
             let reason = format!("it has no readable file {}log-*", salvage.file_prefix);
-            return Err(StorageError::Open { place, reason });
+            return Err(StorageError::Open { place: folder_path, reason });
         }
         Ok(salvage)
     }
@@ -175,7 +178,7 @@ impl<F: Folder> Salvage<F> {
     fn apply_log_change(&mut self, change: LocatedChange<'_>, is_payload_lost: bool) {
         match change {
             LocatedChange::Appended(partition, batch) => {
-                // The record that has truncated the log may be lost.
+                // A lost record may have truncated the log before this append.
                 self.logs.change(partition, &What::Truncate(batch.first));
                 if is_payload_lost {
                     // The end of the log advances, but the batch is not added.
@@ -228,7 +231,8 @@ impl<F: Folder> Salvage<F> {
         for (location, correct_byte) in self.corrections.range(start..end) {
             payload[to_usize(location.offset - offset)] = *correct_byte;
         }
-        if !records::is_sound(&payload) {
+        let has_valid_checksum = records::is_sound(&payload);
+        if !has_valid_checksum {
             return Err(lost_records_error(self.folder.place(), partition, header.first..header.end()));
         }
         Ok(header.batch(payload.into()))
@@ -251,8 +255,9 @@ impl<F: Folder> Storage for Salvage<F> {
             SharedSnapshotStatus::default(),
             Spares::default(),
         );
-        let State { boot, standing, mut hard_state, snapshot, .. } = self.state.clone();
-        let snapshot = match snapshot {
+        let State { boot, standing: formation_state, mut hard_state, snapshot: snapshot_metadata, .. } =
+            self.state.clone();
+        let snapshot = match snapshot_metadata {
             Some(metadata) => {
                 Some(snapshot_files.load(&self.file_prefix, metadata.at, &metadata.membership)?)
             }
@@ -272,7 +277,14 @@ impl<F: Folder> Storage for Salvage<F> {
             hard_state.commit = hard_state.commit.clamp(snapshot.at.index, last_position.index);
             hard_state.term = hard_state.term.max(last_position.term);
         }
-        Ok(Durable { boot, standing, snapshot, entries, hard_state, logs: self.contiguous_logs() })
+        Ok(Durable {
+            boot,
+            standing: formation_state,
+            snapshot,
+            entries,
+            hard_state,
+            logs: self.contiguous_logs(),
+        })
     }
 
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {

@@ -21,6 +21,7 @@ const DATAGRAM_BYTES_MAX: usize = 65_507;
 
 /// A simulated `tokio::net::UdpSocket`.
 pub struct UdpSocket {
+    /// The state of the simulation: the network that all hosts share, and the *kernel* of each host.
     context: Arc<Context>,
     /// ID of the host that owns the socket.
     host: u64,
@@ -108,9 +109,9 @@ impl UdpSocket {
         self.context.journal.unwind_if_interrupted();
         let now_ms = self.context.journal.now();
         self.context.kernel(self.host).record_activity(now_ms);
-        let is_to_own_host = self.context.host_at(self.host, target.ip()) == Some(self.host);
-        if is_to_own_host {
-            // No fault reaches the loopback interface.
+        let target_host = self.context.host_at(self.host, target.ip());
+        if target_host == Some(self.host) {
+            // The loopback interface has no faults, and delivers in the next millisecond.
             let from = SocketAddr::new(target.ip(), self.local_address.port());
             let to = SocketAddr::new(ip_address(self.host), target.port());
             let due_at_ns = (now_ms + 1) * MILLISECOND;

@@ -26,6 +26,7 @@ pub struct Start {
     pub id: NodeId,
     pub address: PeerName,
     pub peers: Vec<PeerName>,
+    /// Raft's election timeout and heartbeat interval.
     pub timing: Timing,
     /// Flow control of Raft's replication.
     pub flow: Flow,
@@ -61,7 +62,7 @@ pub enum Call {
     Timeout(Instant),
     /// Ends the process, which returns its files.
     Stop {
-        /// Whether the last write is lost, and so is missing from the files.
+        /// Whether the node's last disk write is lost, as in a crash, and so is missing from the files.
         is_lost: bool,
     },
 }
@@ -105,13 +106,16 @@ pub struct Turn {
     pub outputs: VecDeque<Output>,
     /// Results of reads and background jobs, which the simulator later passes back to the node as inputs.
     pub results: VecDeque<Input>,
+    /// Time at which the node needs the next [`Call::Timeout`].
     pub deadline: Option<Instant>,
+    /// The reason why the node has halted, if it has.
     pub halted: Option<Halt>,
     /// Raft's soft state: role, term and leader.
     pub standing: Option<(Role, Term, Option<NodeId>)>,
     /// Progress of the Raft log, such as the commit index.
     pub indexes: Option<Indexes>,
     pub membership: Option<Membership>,
+    /// Whether the node is the Raft leader, and has committed an entry in its term.
     pub has_committed_in_its_term: bool,
     pub replicas: Vec<Replica>,
     pub executed: Vec<Executed>,
@@ -119,7 +123,7 @@ pub struct Turn {
     pub ended: Vec<(LogIndex, LogIndex)>,
 }
 
-/// Writes a value with its length in front of it.
+/// Writes a value with a length prefix.
 pub fn write<T: Serialize>(writer: &mut impl Write, value: &T) -> Result<(), Error> {
     let bytes = codec::encode(value);
     let length = u32::try_from(bytes.len()).map_err(Error::other)?;

@@ -23,7 +23,7 @@ use crate::kit::faults::FaultKind;
 /// Shortest time between two backups.
 const BACKUP_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// The outcome of a backup that has not failed for lack of a quorum.
+/// An outcome of a backup that [`Actor::call`] must not report as an outage of the quorum.
 enum BackupOutcome {
     Complete(Report),
     /// The node that was streaming the backup has failed, and no other node can resume the stream.
@@ -65,11 +65,13 @@ pub(super) fn is_enabled(scenario: &Scenario) -> bool {
 /// Returns whether a fault may replace the cluster or its state machine.
 fn rules_out_backups(kind: FaultKind) -> bool {
     let deploys_other_application = kind == FaultKind::WrongProgram;
-    // A gray failure (`Ailment`), a slow state machine and a precisely timed fault (`Strike`) count as operations on the
-    // whole cluster, but they keep its state, as the procedures of the operations manual do.
+    // An *operation* is an incident or a procedure with a plan of its own, as opposed to a random fault.
+    let is_operation = kind.is_operation();
+    // These operations keep the cluster's state: the procedures of the operations manual, a gray failure (`Ailment`), a slow
+    // state machine, and a precisely timed fault (`Strike`).
     let keeps_state = kind.is_procedure()
         || matches!(kind, FaultKind::Ailment | FaultKind::SlowMachine | FaultKind::Strike);
-    deploys_other_application || (kind.is_operation() && !keeps_state)
+    deploys_other_application || (is_operation && !keeps_state)
 }
 
 /// Takes backups until the workload has stopped, and the cluster has served one more.
@@ -93,7 +95,7 @@ pub(super) async fn take_backups(actor: Actor) {
         };
         let has_cluster_answered = match actor.call(backup).await {
             Ok(BackupOutcome::Interrupted { node, failure }) => {
-                // The checkers excuse this failure if that node had a fault.
+                // The call has needed this node, so the checkers excuse its failure if the node had a fault.
                 actor.report_call(began_ns, Needs::Node(node), Some(failure));
                 false
             }

@@ -92,7 +92,7 @@ pub struct NetworkFaults {
     node_count: u64,
     can_duplicate_for_clients: bool,
     distant_host: Option<DistantHost>,
-    /// The network faults that have begun and not ended.
+    /// The network faults that have begun and not ended. A [`Window`] is a fault with its start and end, in milliseconds.
     active: Vec<Window>,
 }
 
@@ -153,6 +153,8 @@ impl NetworkFaults {
     }
 
     /// Decides whether, when and how a message arrives that is sent at `now_ns`. Counts the `effects` of the faults.
+    ///
+    /// A clog holds the messages on its path back until it ends. The upper bound of each random draw is exclusive.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a fault that does not hit this message lets it be")]
     pub fn decide_outcome(
         &mut self,
@@ -196,8 +198,8 @@ impl NetworkFaults {
                     true
                 }
                 Fault::Clog { from: sender, to: receiver } if from.0 == *sender && to.0 == *receiver => {
-                    let fault_ends_micros = window.ends * MICROS_PER_MILLI;
-                    extra_delay_micros += fault_ends_micros.saturating_sub(now_ns / MICROSECOND);
+                    let clog_end_micros = window.ends * MICROS_PER_MILLI;
+                    extra_delay_micros += clog_end_micros.saturating_sub(now_ns / MICROSECOND);
                     true
                 }
                 Fault::Corruption { permille } if rng.chance(*permille, 1000) => {
@@ -256,6 +258,7 @@ impl NetworkFaults {
             return from == Host(*node) || to == Host(*node);
         }
         if let Fault::Unreachable { node } = fault {
+            // The node is unreachable only for clients.
             return is_path_between(from, to, Host::CLIENTS, Host(*node));
         }
         if !from.is_node() || !to.is_node() {
@@ -267,8 +270,9 @@ impl NetworkFaults {
         match fault {
             Fault::Partition { island } => island.contains(&from_node) != island.contains(&to_node),
             Fault::OneWay { from: sender, to: receiver } => from_node == *sender && to_node == *receiver,
-            Fault::Bridge { bridge, left } => {
-                let crosses_halves = left.contains(&from_node) != left.contains(&to_node);
+            Fault::Bridge { bridge, left: left_half } => {
+                // Only the bridge node reaches both halves.
+                let crosses_halves = left_half.contains(&from_node) != left_half.contains(&to_node);
                 crosses_halves && from_node != *bridge && to_node != *bridge
             }
             Fault::Ring => {
@@ -280,8 +284,8 @@ impl NetworkFaults {
                 let elapsed_ms = (now_ns / MILLISECOND).saturating_sub(window.begins);
                 // A period of 0 counts as 1 ms.
                 let period_number = elapsed_ms / (*period_ms).max(1);
-                let is_broken_period = period_number.is_multiple_of(2);
-                is_broken_period && is_path_between(from, to, Host(*first), Host(*second))
+                let is_link_down = period_number.is_multiple_of(2);
+                is_link_down && is_path_between(from, to, Host(*first), Host(*second))
             }
             Fault::MtuBlackHole { bytes: mtu_bytes, node } => {
                 let is_affected_path = from_node == *node || to_node == *node;

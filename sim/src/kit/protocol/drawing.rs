@@ -1,4 +1,4 @@
-//! Adds the events of a run to its picture, from which the [HTML timeline](crate::kit::report) is rendered.
+//! Adds the events of a run to its *picture*, the data from which the [HTML timeline](crate::kit::report) is rendered.
 //!
 //! The picture has one lane for each node, and one for all clients. These functions do nothing unless the trace has a
 //! picture. Values appear as their `Debug` output, which [`truncated_debug`] truncates.
@@ -15,9 +15,9 @@ use crate::kit::report::{Kind, Lane, truncated_debug};
 pub(super) enum Cause {
     /// A message or a request arrives.
     Message(MessageTag),
-    /// A sync has ended.
+    /// A disk sync has ended.
     Sync,
-    /// A timer is due.
+    /// The timer of an [`Action::Wait`] is due.
     Timer,
 }
 
@@ -43,7 +43,7 @@ fn lane_of(host: Host) -> Lane {
     }
 }
 
-/// Draws the start of a process.
+/// Draws the start of a process, which has recovered `record_count` records from its disk.
 pub(super) fn draw_process_start(trace: &Trace, now_ns: u64, node: u64, record_count: usize) {
     trace.draw(|picture| {
         let text = format!("a process starts with {record_count} records");
@@ -69,14 +69,14 @@ pub(super) fn draw_input(trace: &Trace, now_ns: u64, node: u64, cause: Cause, in
     });
 }
 
-/// Draws a call of `handle_timeout` on the machine of a node.
+/// Draws a call of `handle_timeout` on the sans-IO machine of a node, whose own deadline has come.
 pub(super) fn draw_timeout(trace: &Trace, now_ns: u64, node: u64) {
     trace.draw(|picture| {
         picture.add_event(now_ns, Lane::Node(node), Kind::Timeout, "a deadline has come".to_owned());
     });
 }
 
-/// Draws an output that the protocol translates into no action.
+/// Draws an output of a node for which the simulator has no [`Action`] to carry out.
 pub(super) fn draw_output_without_action(trace: &Trace, now_ns: u64, node: u64, text: String) {
     trace.draw(|picture| picture.add_event(now_ns, Lane::Node(node), Kind::Output, text));
 }

@@ -13,13 +13,13 @@ const DEFAULT_CONNECTIONS: usize = 16;
 const PARTITION_COUNTS: [u32; 3] = [1, 6, 100];
 /// Default numbers of concurrent callers, which the command line calls clients.
 pub(super) const CALLER_COUNTS: [u64; 5] = [1, 16, 64, 256, 1000];
-/// Number of partitions of the topic with `--counts`.
+/// Number of partitions of the topic with `--counts`, which profiles the nodes.
 const PROFILED_PARTITION_COUNT: u32 = 6;
 /// Numbers of concurrent callers with `--counts`.
 const PROFILED_CALLER_COUNTS: [u64; 2] = [1, 256];
 /// Number of concurrent callers with `--rate`.
 const FIXED_RATE_CALLER_COUNT: u64 = 1000;
-/// Numbers of concurrent consumers. A node has memory for about 120 of their answers at a time, so more consumers would
+/// Numbers of concurrent consumers. A node has memory for about 120 poll responses at a time, so more consumers would
 /// mostly wait.
 pub(super) const CONSUMER_COUNTS: [u64; 3] = [1, 16, 64];
 
@@ -108,10 +108,11 @@ pub struct Options {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RowSpec {
     pub(super) workload: Workload,
+    /// Number of concurrent callers, as in `--clients`.
     pub(super) caller_count: u64,
 }
 
-/// The pacing of the two runs of each row. Only the second run is measured.
+/// The duration and the request rate of the two phases of each row.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Phases {
     pub(super) warm_up: Pacing,

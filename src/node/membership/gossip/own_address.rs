@@ -26,9 +26,9 @@ use crate::node::context::Context;
 use crate::node::{Gossip, Output};
 use crate::swim;
 
-/// Interval between searches while the address is unknown.
+/// Interval between lookups while the address is unknown.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between checks whether the address has changed.
+/// Interval between lookups once the address is known, to notice when it changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The search for the address at which others reach this node's gossip.
@@ -63,6 +63,7 @@ impl OwnAddress {
         self.current_address
     }
 
+    /// Asks the transport to resolve this node's own name, if the next lookup is due.
     pub(super) fn resolve_if_due(&mut self, cx: &mut Context) {
         let is_due = self.next_lookup_at.is_some_and(|at| at <= cx.now);
         if !is_due {
@@ -117,13 +118,13 @@ impl OwnAddress {
         None
     }
 
-    /// Selects the current address, because DNS may list addresses in any order. Otherwise prefers IPv4, because members without
-    /// IPv6 can reach it.
+    /// Keeps the current address if it is a candidate, because DNS may list addresses in any order. Otherwise prefers IPv4,
+    /// because members without IPv6 can reach it.
     fn preferred_address(&self, candidates: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
         candidates.min_by_key(|address| {
-            let is_change = Some(*address) != self.current_address;
+            let differs_from_current = Some(*address) != self.current_address;
             // `false` sorts first.
-            (is_change, address.is_ipv6())
+            (differs_from_current, address.is_ipv6())
         })
     }
 }

@@ -70,7 +70,7 @@ impl ControllerHost {
         cx.is_leader().then_some(heartbeat.registration)
     }
 
-    /// Appends the ISR changes that a leader of partitions proposes.
+    /// Proposes the *alterations*, or ISR changes, that the leader of their partitions requests.
     pub(in crate::node) fn handle_alterations(
         &self,
         cx: &mut Context,
@@ -84,6 +84,7 @@ impl ControllerHost {
         }
     }
 
+    /// Takes the controller's requests for the disk space of nodes, each with its recipient.
     pub(in crate::node) fn take_disk_queries(&mut self) -> Vec<(NodeId, DiskQuery)> {
         self.controller.as_mut().map(Controller::take_disk_queries).unwrap_or_default()
     }
@@ -149,7 +150,7 @@ impl Part for ControllerHost {
         self.next_review_at
     }
 
-    /// Compares the cluster with the metadata, and proposes the commands that are missing.
+    /// Runs a review if one is due: compares the cluster with the metadata, and proposes the commands that are missing.
     fn handle_timeout(&mut self, cx: &mut Context) {
         let Some(controller) = &mut self.controller else { return };
         let is_due = self.next_review_at.is_some_and(|due_at| due_at <= cx.now);
@@ -159,6 +160,7 @@ impl Part for ControllerHost {
         controller.postpone_retries(cx.now, cx.applied);
         let commit_index = cx.indexes().map_or(cx.applied, |indexes| indexes.commit);
         controller.record_apply_lag(cx.now, cx.applied, commit_index);
+        // A node is superseded if another node has taken its place.
         controller.set_superseded(superseded_learners(cx));
         controller.record_fitness(cx.now, &|node| fitness_report(cx, node));
         let metadata = cx.cluster_state.metadata();
@@ -196,12 +198,12 @@ impl Part for ControllerHost {
         }
     }
 
-    /// Tells the controller the result of a command, and the changes that it has made to the metadata.
+    /// Passes a committed command to the controller, with its result and its changes to the metadata.
     fn handle_metadata_applied(&mut self, cx: &mut Context, applied_command: &Ordered) {
         let metadata = cx.cluster_state.metadata();
-        let Ordered { command, answer, deltas, .. } = applied_command;
+        let Ordered { command, answer: result, deltas, .. } = applied_command;
         if let Some(controller) = &mut self.controller {
-            controller.note(cx.now, command, answer, deltas, metadata);
+            controller.note(cx.now, command, result, deltas, metadata);
         }
     }
 }
@@ -217,7 +219,7 @@ fn rejection_without_controller(cx: &Context) -> Rejection {
     }
 }
 
-/// Returns how fast a node says it is, for the choice of partition leaders.
+/// Returns a node's *fitness* to lead partitions: how long it would take for a command, by its own report.
 fn fitness_report(cx: &Context, node: NodeId) -> FitnessReport {
     let fitness = cx.fitness_of(node);
     // Nodes are compared without load.

@@ -35,7 +35,7 @@ const APPLY_WAIT_ELECTION_TIMEOUTS: u32 = 4;
 /// Recipient of a read index.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 enum Reader {
-    /// A caller of this node.
+    /// A *caller*: a client or the application, which has sent a read to this node.
     Caller(RequestId, ReadRequest),
     /// A follower that has asked this leader for a read index.
     Node(NodeId, CallId),
@@ -120,9 +120,11 @@ impl Reads {
     /// Begins a round with all queued reads, unless one is in progress. A leader with a lease needs no round, except to
     /// renew the lease.
     ///
-    /// On a leader, returns the number of the new round, which the caller must pass to Raft. A follower sends its request itself.
+    /// On a leader, returns the number of the new round, which must be passed to Raft. A follower sends its request itself.
     pub(in crate::node) fn begin_round(&mut self, cx: &mut Context) -> Option<u64> {
-        let must_renew_lease = self.confirm_by_lease(cx);
+        let used_lease = self.confirm_by_lease(cx);
+        let must_renew_lease =
+            used_lease.is_some_and(|lease| is_renewal_due(cx, lease.expires_at.saturating_since(cx.now)));
         let is_round_needed = must_renew_lease || !self.queued_readers.is_empty();
         if self.round.is_some() || !is_round_needed {
             return None;
@@ -139,8 +141,8 @@ impl Reads {
         if let Some(leader) = leader
             && !forwarded_readers.is_empty()
         {
-            let lease = None;
-            let round_number = self.create_round(cx, forwarded_readers, lease);
+            let no_lease = None;
+            let round_number = self.create_round(cx, forwarded_readers, no_lease);
             cx.send_to(leader, PeerMessage::ReadIndex(cx.call_id(round_number)));
         }
         None
@@ -167,19 +169,20 @@ impl Reads {
         true
     }
 
-    /// Confirms all queued reads if this leader has a lease. Returns whether a round must renew the lease.
-    fn confirm_by_lease(&mut self, cx: &mut Context) -> bool {
+    /// Confirms all queued reads if this leader has a lease. Returns the lease if it has confirmed any.
+    fn confirm_by_lease(&mut self, cx: &mut Context) -> Option<Lease> {
         if self.queued_readers.is_empty() {
-            return false;
+            return None;
         }
-        let Some(lease) = self.lease_at(cx, cx.now) else { return false };
-        let Some(indexes) = cx.indexes() else { return false };
+        let lease = self.lease_at(cx, cx.now)?;
+        let commit_index = cx.indexes()?.commit;
         let readers = core::mem::take(&mut self.queued_readers);
         cx.stats.reads_by_lease += to_u64(readers.len());
-        self.confirm(cx, readers, indexes.commit);
-        is_renewal_due(cx, lease.expires_at.saturating_since(cx.now))
+        self.confirm(cx, readers, commit_index);
+        Some(lease)
     }
 
+    /// Makes a new round the one in progress, and returns its number.
     fn create_round(&mut self, cx: &mut Context, readers: Vec<Reader>, lease: Option<Lease>) -> u64 {
         cx.stats.read_rounds += 1;
         self.last_round_number += 1;
@@ -245,7 +248,8 @@ impl Reads {
         let soft_state = cx.soft_state()?;
         let leads_in_lease_term = soft_state.role == Role::Leader && soft_state.term == lease.term;
         let has_begun_transfer = cx.leadership_transfer_term == Some(lease.term);
-        (leads_in_lease_term && now < lease.expires_at && !has_begun_transfer).then_some(lease)
+        let is_valid = leads_in_lease_term && now < lease.expires_at && !has_begun_transfer;
+        is_valid.then_some(lease)
     }
 }
 
@@ -284,8 +288,7 @@ impl Part for Reads {
         }
     }
 
-    /// Rejects the reads of the current round if `node` is the leader. A message to it was lost, perhaps the one for
-    /// this round.
+    /// Rejects the reads of the current round if `node` is the leader, because the round's request to it may be lost.
     fn handle_unreachable(&mut self, cx: &mut Context, node: NodeId) {
         if cx.leader() == Some(node)
             && let Some(round) = self.round.take()

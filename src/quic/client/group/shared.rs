@@ -23,8 +23,9 @@ use crate::quic::client::group_positions::GroupPositions;
 use crate::quic::client::lease::Lease;
 use crate::quic::client::lifecycle::Stage;
 
+/// What the application's handle and the background task of a group member both use.
 pub(super) struct Shared {
-    /// The group's committed positions. It also has the topic and the partition manager.
+    /// Access to the group's committed positions, and to the topic and the partition manager.
     pub(super) positions: GroupPositions,
     pub(super) options: GroupOptions,
     pub(super) state: Mutex<State>,
@@ -35,12 +36,13 @@ pub(super) struct Shared {
     pub(super) events: Events<GroupEvent>,
 }
 
+/// The mutable part of [`Shared`].
 pub(super) struct State {
     /// `None` between two sessions.
     pub(super) member: Option<Member>,
-    /// Last failure that the application has not seen.
+    /// The failure to return to the application next.
     pub(super) unreported_failure: Option<GroupFailure>,
-    /// Result of the last commit, or the reason why the session ended before it.
+    /// Result of the transaction of the last commit, or the reason why the session ended before that result arrived.
     pub(super) commit_result: Option<Result<Transacted, GroupFailure>>,
     /// Whether the application has called `close`.
     pub(super) is_closing: bool,
@@ -90,7 +92,7 @@ impl Shared {
         self.client().now()
     }
 
-    /// Fails once the client shuts down, which makes the member leave its group.
+    /// Fails if the client has begun to shut down, which makes the member leave its group.
     pub(super) async fn check_open(&self) -> Result<(), GroupFailure> {
         Ok(self.client().fail_if_reached(Stage::Draining).await?)
     }

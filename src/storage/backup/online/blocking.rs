@@ -79,6 +79,7 @@ type SendRequest<'a> = &'a mut (dyn FnMut(&PeerName, Request, Duration) -> Resul
 /// It is used by one thread, and has mutexes because every client must be `Sync`.
 struct BlockingClient<'a> {
     cluster_name: ClusterName,
+    /// The addresses of the known nodes.
     nodes: Mutex<Nodes>,
     started_at: std::time::Instant,
     send_request: Mutex<SendRequest<'a>>,
@@ -87,7 +88,9 @@ struct BlockingClient<'a> {
 impl BlockingClient<'_> {
     /// Reads the metadata and its log index from any node, with retries.
     fn read_metadata(&self) -> Result<(LogIndex, Metadata), ClientError> {
-        let mut call = Call::new(&Request::Metadata, self.now() + REQUEST_TIMEOUT);
+        let deadline = self.now() + REQUEST_TIMEOUT;
+        // The sans-IO retry policy, which selects the node for each attempt.
+        let mut call = Call::new(&Request::Metadata, deadline);
         let mut backoff_rng = Seed::new(self.random_u64()).stream("client backoff", BACKOFF_STREAM_INDEX);
         loop {
             let address = call.begin(self.now(), &mut self.nodes())?;
@@ -99,7 +102,10 @@ impl BlockingClient<'_> {
                 }
                 // Retry without a backoff.
                 Next::AtOnce => {}
-                Next::Pause => std::thread::sleep(Call::pause(&mut backoff_rng)),
+                Next::Pause => {
+                    let backoff = Call::pause(&mut backoff_rng);
+                    std::thread::sleep(backoff);
+                }
             }
         }
     }
@@ -159,6 +165,7 @@ impl ClusterClient for BlockingClient<'_> {
     }
 }
 
+/// Runs each step of copying a partition's log on the calling thread.
 impl StepRunner for BlockingClient<'_> {
     fn step(&self, copy: LogCopy, replicas: ReplicaSet) -> BoxFuture<'_, io::Result<StepResult>> {
         Box::pin(async move { Ok(copy.run_step(self, replicas).await) })

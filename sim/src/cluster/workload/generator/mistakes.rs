@@ -1,4 +1,4 @@
-//! Calls that must fail in every state: unauthorized ones, invalid ones, and oversized ones.
+//! Calls that must fail in every state, or *blunders*: unauthorized ones, invalid ones, and oversized ones.
 
 use std::sync::Arc;
 
@@ -40,6 +40,7 @@ impl Attempt {
     }
 }
 
+/// Makes one random call that must fail, and reports a violation if it succeeds.
 pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let actor = &caller.actor.clone();
     let is_operator = actor.one_in(2);
@@ -65,7 +66,8 @@ async fn random_member_and_leader_address(actor: &Actor, client: &Client) -> Opt
     let Members { members, leader, .. } = client.members().await.ok()?;
     let leader_status = members.iter().find(|member| Some(member.node) == leader)?;
     let random_member = actor.pick(&members)?.node;
-    Some((random_member, leader_status.address.clone()?))
+    let leader_address = leader_status.address.clone()?;
+    Some((random_member, leader_address))
 }
 
 async fn send(client: &Client, address: &PeerName, request: Request) -> Option<Attempt> {
@@ -93,8 +95,9 @@ async fn send_operator_request(actor: &Actor, client: &Client) -> Option<Attempt
             return Some(Attempt::new("a client's snapshot", snapshot.is_ok()));
         }
         _ => {
-            let uses = 1;
-            let token = client.create_token(uses, random_session_lifetime(actor)).await;
+            let uses_max = 1;
+            let token_lifetime = random_session_lifetime(actor);
+            let token = client.create_token(uses_max, token_lifetime).await;
             return Some(Attempt::new("a client's request for a token", token.is_ok()));
         }
     };
@@ -106,6 +109,7 @@ async fn request_invalid_membership(actor: &Actor, operator: &Client) -> Option<
     let (node, leader_address) = random_member_and_leader_address(actor, operator).await?;
     let unknown_node = node_id(UNKNOWN_NODE);
     let steps = match actor.below(6) {
+        // No steps.
         0 => Vec::new(),
         // Two steps for one node.
         1 => vec![Step::Demote(node), Step::Remove(node)],
@@ -133,11 +137,11 @@ async fn propose_random_command(
 
 /// Draws a valid command that only an operator may send.
 fn operator_only_command(actor: &Actor, metadata: &Metadata) -> Option<Command> {
-    let (node, record) = actor.pick(metadata.nodes())?;
+    let (node, node_record) = actor.pick(metadata.nodes())?;
     // `seen` is the index of the node's last change, without which the command would be stale.
-    let seen = record.changed;
+    let seen = node_record.changed;
     Some(if actor.one_in(2) {
-        Command::FenceNode { node, epoch: record.epoch, seen, reason: FenceReason::Operator }
+        Command::FenceNode { node, epoch: node_record.epoch, seen, reason: FenceReason::Operator }
     } else {
         Command::SetShare { node, seen, weight: 2, rack: None }
     })
@@ -202,9 +206,11 @@ async fn request_invalid_policy(actor: &Actor, client: &Client) -> Option<Attemp
             let node = node_id(1);
             let result = client.revoke(Revocation::Name(node::Caller::Node(node).into())).await;
             if result.is_ok() {
-                // The revocation is valid if the node was not a member at some time.
+                // The revocation is valid only if the node was neither a member nor suspended in some state so far.
                 actor.claim(When::ANY_SO_FAR, node, |node, state| {
-                    Some(!state.members.contains(*node) && !state.members.suspended().contains_key(node))
+                    let is_outsider =
+                        !state.members.contains(*node) && !state.members.suspended().contains_key(node);
+                    Some(is_outsider)
                 });
                 return None;
             }
@@ -218,7 +224,8 @@ async fn request_invalid_policy(actor: &Actor, client: &Client) -> Option<Attemp
     };
     if let Err(AccessError::Refused(error)) = &result {
         // The cluster may not have the feature level of access control yet.
-        actor.require([expected_error, PolicyError::FeatureLevel].contains(error), (description, error));
+        let is_expected = [expected_error, PolicyError::FeatureLevel].contains(error);
+        actor.require(is_expected, (description, error));
     }
     Some(Attempt::new(description, result.is_ok()))
 }

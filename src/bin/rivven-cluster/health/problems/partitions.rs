@@ -28,15 +28,21 @@ struct PartitionName<'a> {
     number: usize,
 }
 
+/// The partitions by their worst symptom, from the most to the least severe.
 #[derive(Default)]
 struct SymptomGroups<'a> {
     leaderless: SymptomGroup<'a>,
+    /// The ISR is below its minimum size.
     rejecting_writes: SymptomGroup<'a>,
+    /// A replica is outside the ISR, and no reassignment is adding it.
     out_of_sync: SymptomGroup<'a>,
+    /// A reassignment is in progress.
     moving: SymptomGroup<'a>,
+    /// There are fewer replicas than the replication factor of the topic.
     lacking_replicas: SymptomGroup<'a>,
 }
 
+/// Adds one finding for each symptom that any partition has.
 pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
     let Some(metadata) = &health.metadata else { return };
     let mut groups = SymptomGroups::default();
@@ -96,7 +102,7 @@ pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
     findings.extend(explain_crowded(&health.crowded));
 }
 
-/// Explains partitions whose replicas span fewer racks than they could.
+/// Explains *crowded* partitions, whose replicas span fewer racks than they could.
 fn explain_crowded(crowded_partitions: &[CrowdedPartition]) -> Option<Finding> {
     let (first, others) = crowded_partitions.split_first()?;
     let CrowdedPartition { topic, partition, rack, replicas: replica_count, .. } = first;
@@ -144,11 +150,12 @@ fn explain_leaderless(
 impl<'a> SymptomGroups<'a> {
     /// Adds a partition to the group of its worst symptom, unless it is healthy.
     fn add(&mut self, topic: &'a TopicSpec, partition_number: usize, partition: &Partition) {
+        // The partition waits for its replicas outside the ISR, unless its symptom selects others below.
         let mut awaited_nodes: Vec<NodeId> = partition.replicas.clone();
         awaited_nodes.retain(|node| !partition.in_sync.contains(node));
         let is_being_added = |node: &NodeId| partition.adding().any(|added| added == *node);
         let group = if partition.leader.is_none() {
-            // Only a replica with all committed records can become the leader: one in the ISR, or an eligible one.
+            // Only a replica with all committed records can become the leader: one in the ISR, or an eligible one (KIP-966).
             let complete_replicas: Vec<NodeId> = [&partition.in_sync[..], &partition.eligible[..]].concat();
             if !complete_replicas.is_empty() {
                 awaited_nodes = complete_replicas;
