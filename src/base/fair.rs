@@ -19,7 +19,7 @@ use crate::base::sorted_map::SortedMap;
 
 /// Bytes by which a quiet flow may be ahead of its share.
 const QUIET_BYTES: u64 = 16 * 1024;
-/// Divisor of an item's size in the delay of a quiet flow, which lets the smaller of two such items leave first.
+/// The item of a quiet flow is delayed by its size divided by this, so that the smaller of two such items leaves first.
 const QUIET_DELAY_DIVISOR: u64 = 1024;
 
 /// Identifies an item in its queue. Items leave in the order of their keys.
@@ -47,7 +47,7 @@ pub(crate) struct FairQueue<F: Ord, T> {
     item_starts: BTreeSet<(u64, u64)>,
     /// Number of items of each flow that has any.
     item_counts: SortedMap<F, usize>,
-    /// Virtual time at which the last item of each flow ends, until the queue's virtual time has reached it.
+    /// Virtual time at which the last item of each flow ends. An entry is removed after the queue's virtual time has reached it.
     flow_ends: SortedMap<F, u64>,
     /// The entries of `flow_ends`, ordered by time.
     flows_by_end: BTreeSet<(u64, F)>,
@@ -118,7 +118,7 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         let Queued { span, item, .. } = self.remove_item(key)?;
         // The virtual time advances to the end of the item, but never past the start of an item that still waits.
         let reached_time = match self.item_starts.first() {
-            Some(&(earliest_start, _)) => span.end.min(earliest_start),
+            Some(&(earliest_start, _sequence)) => span.end.min(earliest_start),
             None => span.end,
         };
         self.virtual_time = self.virtual_time.max(reached_time);

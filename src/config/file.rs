@@ -1,4 +1,7 @@
 //! Starts a node from its YAML file, along with its metrics endpoint, certificate reloading and signing of joins.
+//!
+//! To *found* a cluster is to bootstrap it. A *founding record* in the node's store permits that. A *lineage* is the ID and
+//! the generation of a cluster.
 #![expect(clippy::disallowed_methods, reason = "this reads the files of a node")]
 
 use core::fmt::Display;
@@ -223,7 +226,8 @@ impl NodeFile {
             ParsedFile::read(&text, path.parent().unwrap_or(Path::new(".")))
                 .map_err(|error| file_error(&error))?;
         let applied_defaults = settings.apply_defaults(path);
-        // `runnable` rejects a wildcard address if there are peers, so they are withheld until the address is derived below.
+        // `Settings::runnable` validates the settings, and rejects a wildcard address if there are peers. So the peers are
+        // withheld until the address is derived below.
         let withheld_peers = if applied_defaults.derives_address() {
             Some(core::mem::take(&mut settings.peers))
         } else {
@@ -325,14 +329,14 @@ impl NodeFile {
         let mut node = RaftNode::launch(settings, operator_source, temp_dir, application)?;
         if let Some(metrics_endpoint) = metrics_endpoint {
             let address = metrics_endpoint.address;
-            let shutdown = metrics_endpoint
+            let endpoint_shutdown = metrics_endpoint
                 .serve(node.handle().clone())
                 .map_err(|error| NodeFileError::Metrics(address, error))?;
-            node.on_stopped(shutdown);
+            node.on_stopped(endpoint_shutdown);
         }
         let reloader = node.certificate_reloader().clone();
-        let files = self.runnable.tls.files();
-        node.spawn(reloader.follow(files, credentials, RENEWAL_INTERVAL));
+        let reload_certificates = reloader.follow(self.runnable.tls.files(), credentials, RENEWAL_INTERVAL);
+        node.spawn(reload_certificates);
         node.spawn(sign_joins_forever(node.client().clone(), self.authority.clone()));
         node.spawn(keep_members_cache_current(node.handle().clone(), self.clone()));
         node.spawn(cache_lineage_when_durable(lineage_receiver, self.clone()));
@@ -386,7 +390,7 @@ impl NodeFile {
         for warning in self.file_specific_warnings() {
             tracing::warn!("{warning}");
         }
-        // A node without data forgets its former cluster. One that `join` has just set up must enter only that of the join.
+        // A node without data forgets its former cluster. A new joiner keeps the lineage, so that it enters no other cluster.
         if lacks_store(&self.runnable.data_dir) && !self.is_new_joiner() {
             self.forget_lineage();
         }
@@ -470,7 +474,7 @@ async fn read_authority_if_present(dir: PathBuf) -> Result<Option<Authority>, No
         .await
 }
 
-/// Signs the certificates of the pending joins. Fails only if the CA is unusable, or is not the one of a join.
+/// Signs the certificates of the pending joins. Fails only if the CA is unusable, or a join expects another CA.
 async fn sign_joins_once(client: &Client, authority: &Authority) -> Result<(), TokenError> {
     match client.sign_pending_joins(authority).await {
         Ok(signed_nodes) => {
@@ -485,7 +489,7 @@ async fn sign_joins_once(client: &Client, authority: &Authority) -> Result<(), T
     }
 }
 
-/// Stores the addresses of the members whenever they change, until the node stops.
+/// Caches the addresses of the members whenever they change, until the node stops.
 async fn keep_members_cache_current(handle: Handle, file: NodeFile) {
     let mut stored_addresses = None;
     while let Some(reply) = handle.request(Caller::Operator, Request::Members).await {
@@ -513,7 +517,7 @@ fn store_membership(file: &NodeFile, membership: &Members, is_first_reply: bool)
     let _ = file.remember_members_with_fallback(membership);
 }
 
-/// Stores the lineage (the ID and generation of the cluster) as soon as the node has persisted it.
+/// Caches the lineage as soon as the node has persisted it.
 async fn cache_lineage_when_durable(receiver: oneshot::Receiver<Lineage>, file: NodeFile) {
     if let Ok(lineage) = receiver.await {
         let _ = spawn_blocking(move || file.remember_lineage(lineage)).await;

@@ -1,4 +1,4 @@
-//! The encoding of a Raft log entry, and the functions that read or write (*seal*) one.
+//! The encoding of a Raft log entry. To *seal* an entry is to stamp it with the cluster time and encode it.
 //!
 //! An entry is an optional [`CallerInfo`], followed by a [`Record`]. The first byte of each is a tag, which for a record is the
 //! position of its variant. These records are unrelated to those of a partition.
@@ -33,12 +33,13 @@ pub const NO_RECORD: u8 = 0xfa;
 pub(super) enum Record<'a> {
     /// A command outside a session.
     Command(ClusterTime, #[serde(serialize_with = "codec::bytes")] &'a [u8]),
-    /// A command in a session, which is applied at most once.
+    /// A command in a session, which is applied at most once. The ticket is its session ID and sequence number.
     Once(ClusterTime, Ticket, #[serde(serialize_with = "codec::bytes")] &'a [u8]),
     /// Opens a session with this lifetime in milliseconds.
     Open(ClusterTime, u64),
-    /// Adds or replaces the listing of a member in the directory.
+    /// Adds or replaces the *listing* of a member, which is its item in the replicated directory of members.
     List(ClusterTime, NodeId, Listing),
+    /// Changes the metadata of topics and partitions.
     Metadata(ClusterTime, Cow<'a, metadata::Command>),
     /// Only advances the time. Needs feature level [`LEASES`](super::LEASES).
     Time(ClusterTime),
@@ -90,12 +91,12 @@ pub fn time_in(entry: &[u8]) -> Option<ClusterTime> {
 
 /// Returns the cluster time of an entry that changes only the directory or the metadata, without decoding the rest.
 pub(crate) fn time_of_directory_or_metadata_entry(entry: &[u8]) -> Option<ClusterTime> {
-    let (tag, rest) = entry.split_first()?;
+    let (tag, encoded_fields) = entry.split_first()?;
     if !matches!(*tag, LIST_TAG | METADATA_TAG) {
         return None;
     }
     // The time is the first field of every record.
-    let (time, _) = codec::decode_prefix(rest).ok()?;
+    let (time, _) = codec::decode_prefix(encoded_fields).ok()?;
     Some(time)
 }
 
@@ -143,7 +144,7 @@ pub fn reseal(entry: &[u8], rewrite: impl FnOnce(&[u8]) -> Bytes) -> Option<Byte
 }
 
 impl Termination {
-    /// Returns the termination in a log entry, or `None` unless an operator ends sessions with that entry.
+    /// Returns the termination with which an operator ends sessions in a log entry, or `None` for any other entry.
     #[must_use]
     pub fn in_entry(entry: &[u8]) -> Option<Termination> {
         let ControlEntry::EndSessions(termination) = ControlEntry::read(entry)? else { return None };

@@ -41,13 +41,13 @@ pub(in crate::node) struct DiskSpace {
     log_sizes: SortedMap<PartitionId, u64>,
     /// The controller's node and its last query, until that query is answered.
     query: Option<(NodeId, DiskQuery)>,
-    /// Whether that query waits for a measurement.
+    /// Whether `query` waits for a new measurement.
     is_query_waiting: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 struct Measurement {
-    /// Position at which it began.
+    /// Position at which the measurement began.
     start_position: u64,
     /// Whether a query was waiting when the measurement began, so that the result is fresh enough for it.
     is_for_query: bool,
@@ -68,7 +68,7 @@ impl DiskSpace {
         self.running_measurement =
             Some(Measurement { start_position: position, is_for_query: self.is_query_waiting });
         let logs = match &self.query {
-            Some((_, query)) => query.partitions().collect(),
+            Some((_controller_node, query)) => query.partitions().collect(),
             None => Vec::new(),
         };
         self.task_for_driver = Some(Upkeep::Measure { logs });
@@ -101,17 +101,19 @@ impl DiskSpace {
             return Some(start_position);
         }
         // Measure again after the interval that the store asks for, or when half of the space is used, but not before a write.
-        let bytes_until_next_measurement = space.step_bytes.min(space.writable_bytes / 2).max(1);
+        let requested_interval_bytes = space.step_bytes;
+        let bytes_until_next_measurement = requested_interval_bytes.min(space.writable_bytes / 2).max(1);
         self.next_measurement_position = start_position.saturating_add(bytes_until_next_measurement);
         Some(start_position.saturating_add(space.writable_bytes))
     }
 
-    /// Handles a query of the controller. It waits for a new measurement only if the driver and the store have supplied one before.
+    /// Stores a query of the controller, which [`DiskSpace::take_report`] answers.
     pub(in crate::node) fn handle_query(&mut self, from: NodeId, mut query: DiskQuery) {
-        // These are the partitions that this node leads, and those that are being copied to it.
+        // `led` has the partitions that this node leads, and `incoming` those that are being copied to it.
         query.led.truncate(QUERIED_PARTITIONS_MAX);
         query.incoming.truncate(QUERIED_PARTITIONS_MAX);
         self.query = Some((from, query));
+        // A driver or a store that has reported no capacity may never measure, so the query does not wait for it.
         self.is_query_waiting = self.capacity.is_some();
     }
 
@@ -129,6 +131,7 @@ impl DiskSpace {
         self.is_query_waiting = false;
         let (controller_node, query) = self.query.take()?;
         let log_sizes = core::mem::take(&mut self.log_sizes);
+        // This is `None` for a log whose replica is not open.
         let log_report = |id: PartitionId| {
             // A partition whose creation this node has yet to apply is empty. No move should wait for its size.
             if !replicas.has_log(id) {

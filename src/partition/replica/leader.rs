@@ -1,7 +1,11 @@
 //! The leader of a partition: it appends records, serves fetches, commits, and proposes ISR changes.
 //!
 //! A *session* is a node epoch, which identifies one process of a node. A *joiner* is a follower outside the ISR that is
-//! catching up in order to enter it. An *alteration* is the ISR change that a proposal carries.
+//! catching up in order to enter it. An *alteration* is the ISR change that a proposal carries. The *view* is the partition's
+//! metadata as this replica has applied it, and `own` is the ID of its node.
+//!
+//! The deletion of records is replicated and committed like their append. So the leader tracks the *start* of each follower's
+//! log as well as its *end*.
 //!
 //! A follower's lag timeout restarts with each leader epoch, so repeated elections could keep a follower in the ISR that never
 //! fetches. A replica therefore tracks each follower's *silent time*: the total length of the last epochs that the replica led
@@ -29,7 +33,7 @@ enum EarlierProposals {
 
 impl Replica {
     pub(super) fn leader_deadline(&self, leader: &Leader) -> Option<Instant> {
-        // The ISR shrinks only while no proposal is open.
+        // The ISR shrinks only while no proposal is pending.
         let isr_deadline = match &leader.proposal {
             Some(proposal) => Some(proposal.retry_at),
             None => self.isr_followers().filter_map(|node| self.lag_deadline(leader, node)).min(),
@@ -210,7 +214,7 @@ impl Replica {
 
     /// Handles a fetch: records the follower's progress, and returns the response.
     ///
-    /// If the logs match, the caller attaches the records starting at the fetch offset.
+    /// If the logs match, the caller attaches the records starting at the fetch offset, [`Fetch::at`].
     pub fn serve(&mut self, now: Instant, follower: NodeId, fetch: Fetch) -> Fetched {
         let answer = self.answer_fetch(now, follower, &fetch).unwrap_or_else(Answer::Refused);
         Fetched { fetch, answer }
@@ -236,7 +240,7 @@ impl Replica {
         }
         self.record_progress(now, follower, fetch);
         self.propose_isr_expansion(now, follower);
-        // The records that this follower has may complete a commit.
+        // This follower may be the last one for which a commit waits.
         self.advance_high_watermark();
         Ok(Answer::Matches { high_watermark: self.high_watermark, start: self.log.start })
     }
@@ -267,12 +271,11 @@ impl Replica {
     /// Checks that this replica can answer a fetch.
     fn check_fetch(&self, follower: NodeId, fetch: &Fetch) -> Result<(), FetchRefusal> {
         let Role::Leader(leader) = &self.role else { return Err(FetchRefusal::NotLeader) };
-        let current = leader.epoch;
-        if fetch.leader_epoch < current {
-            return Err(FetchRefusal::EpochFenced { current });
+        if fetch.leader_epoch < leader.epoch {
+            return Err(FetchRefusal::EpochFenced { current: leader.epoch });
         }
-        if fetch.leader_epoch > current {
-            return Err(FetchRefusal::EpochUnknown { current });
+        if fetch.leader_epoch > leader.epoch {
+            return Err(FetchRefusal::EpochUnknown { current: leader.epoch });
         }
         if follower == self.own || !self.view.partition.replicas.contains(&follower) {
             return Err(FetchRefusal::ReplicaUnknown);
@@ -280,8 +283,10 @@ impl Replica {
         // Records that an earlier process of the follower had may be gone (KIP-903).
         let registered_session = self.view.session(follower);
         let last_fetch_session = leader.followers.get(&follower).map(|progress| progress.session);
-        let is_newer = |session: NodeEpoch| fetch.session < session;
-        if registered_session.is_some_and(is_newer) || last_fetch_session.is_some_and(is_newer) {
+        let supersedes_fetch = |session: NodeEpoch| fetch.session < session;
+        if registered_session.is_some_and(supersedes_fetch)
+            || last_fetch_session.is_some_and(supersedes_fetch)
+        {
             return Err(FetchRefusal::SessionEnded);
         }
         Ok(())
@@ -294,6 +299,7 @@ impl Replica {
             return Some(Answer::OutOfRange { start });
         }
         if let Some(last_epoch) = fetch.last_epoch {
+            // As in KIP-101, look up this log's latest epoch up to the follower's last one, and the offset at which it ends.
             let (found_epoch, epoch_end) = self.epochs.end_of(last_epoch, self.log.end);
             let Some(epoch) = found_epoch else {
                 // This log has only later epochs left, so a divergence in the follower's records cannot be detected.
@@ -330,7 +336,7 @@ impl Replica {
         }
     }
 
-    /// Records the log start that a follower reports in a log start query, if its log has matched earlier in this epoch.
+    /// Records the log start of a follower that asks for the leader's, if its log has matched earlier in this epoch.
     fn record_log_start(&mut self, now: Instant, follower: NodeId, fetch: &Fetch) {
         let leader = self.role.leader_mut();
         if let Some(progress) = leader.followers.get_mut(&follower)
@@ -347,7 +353,7 @@ impl Replica {
         let leader = self.role.leader();
         let partition = &self.view.partition;
         let progress = leader.followers.get(&follower).expect("the progress of the fetch was recorded");
-        // A recovering leader admits no follower, because its proposal is open until the metadata shows the recovery.
+        // A recovering leader admits no follower, because its proposal is pending until the metadata shows the recovery.
         let has_pending_proposal = leader.proposal.is_some();
         let may_join = self.view.may_join(follower, progress.session);
         // The follower must have all committed records, and all that earlier leaders may have committed (KAFKA-7128).

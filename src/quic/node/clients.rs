@@ -36,6 +36,7 @@ pub(super) struct Clients {
     config: ClientConfig,
     /// The IP address to which the sockets of the other clients are bound.
     bind_ip: IpAddr,
+    /// Opens a socket, and returns it in the *environment* of a QUIC endpoint.
     open_socket: OpenSocket,
     operator_source: OperatorSource,
 }

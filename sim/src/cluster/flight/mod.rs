@@ -46,7 +46,7 @@ pub struct ReplayOutcome {
     pub steps: usize,
     /// Number of outputs that were the same.
     pub matching_output_count: usize,
-    /// Number of calls to the state machine for which the recording has no answer.
+    /// Number of calls to the state machine for which the recording has no result.
     pub missing_result_count: u64,
 }
 
@@ -76,7 +76,9 @@ pub fn replay(flight: &Flight, trace: &mut Trace) -> ReplayOutcome {
         Ok(player) => player,
         Err(message) => {
             // The initial state of the node (its image) is unusable. That counts against the first step.
-            outcome.ending = Ending::Broken(0, format!("no node can be made of its image: {message}"));
+            let first_step_index = 0;
+            outcome.ending =
+                Ending::Broken(first_step_index, format!("no node can be made of its image: {message}"));
             return outcome;
         }
     };
@@ -85,6 +87,7 @@ pub fn replay(flight: &Flight, trace: &mut Trace) -> ReplayOutcome {
         tracer.record_step(step);
         // The outer error is a panic, and the inner one an output that differs from the recording.
         match catch_panic(|| player.step(step)) {
+            // The step is not an output.
             Ok(Ok(None)) => {}
             Ok(Ok(Some(output))) => {
                 outcome.matching_output_count += 1;
@@ -105,7 +108,7 @@ pub fn replay(flight: &Flight, trace: &mut Trace) -> ReplayOutcome {
             tracer.record_state(player.node());
         }
         outcome.steps += 1;
-        outcome.missing_result_count = player.node().state_machine().missed();
+        outcome.missing_result_count = missing_result_count(&player);
     }
     // `reason` says why the recording was saved.
     if let Reason::Panicked(_) = flight.reason {
@@ -142,14 +145,19 @@ fn outcome_of_recorded_panic(
         return outcome_of_panic(flight, outcome, message);
     }
     // A call without a recorded result is one in which the state machine panicked, so it is not a difference.
-    let has_unanswered_call = player.node().state_machine().missed() > 0;
+    let is_result_missing = missing_result_count(&player) > 0;
     outcome.ending =
-        if has_unanswered_call { Ending::PanickedInStateMachine } else { Ending::PanicNotReproduced };
+        if is_result_missing { Ending::PanickedInStateMachine } else { Ending::PanicNotReproduced };
     outcome.missing_result_count = 0;
     outcome
 }
 
-/// The trace and the HTML timeline of a replay.
+/// Returns the number of calls for which [`StandIn`], the substitute of the state machine, has found no recorded result.
+fn missing_result_count(player: &Player<StandIn>) -> u64 {
+    player.node().state_machine().missed()
+}
+
+/// Writes the steps of a replay to its trace and its HTML timeline.
 struct ReplayTrace<'a> {
     trace: &'a mut Trace,
     node_id: NodeId,
@@ -161,7 +169,7 @@ struct ReplayTrace<'a> {
 
 impl<'a> ReplayTrace<'a> {
     fn new(flight: &Flight, trace: &'a mut Trace) -> ReplayTrace<'a> {
-        let (start, _) = flight.times();
+        let (start, _end) = flight.times();
         ReplayTrace { trace, node_id: flight.node(), start, now: start }
     }
 

@@ -107,7 +107,7 @@ impl Embedder {
         }
     }
 
-    /// Works until this future is dropped. It never returns, so `T` can be any type.
+    /// Makes calls until the workload ends, and then idles. It never returns, so `T` can be any type.
     pub(crate) async fn work<T>(&mut self) -> T {
         while !self.actor.is_work_over() {
             if self.actor.is_active(Traffic::Log) {
@@ -115,7 +115,7 @@ impl Embedder {
                 self.read_locally().await;
                 self.begin_writes();
             } else {
-                // The Raft log must get no traffic now, not even the renewals of a lease.
+                // The Raft log must get no traffic now, so the guard is dropped, which ends the renewals of its lease.
                 self.lock_guard = None;
             }
             while let Some(result) = self.writes_in_flight.join_next().await {
@@ -140,7 +140,8 @@ impl Embedder {
             self.watch = actor.call(Client::watch(client, Range::key("never written"), from_now)).await.ok();
         }
         if self.partition_manager.is_none() && actor.shape().has_partitions() {
-            self.partition_manager = records::open_manager(actor, client, Phase::WorkOver).await;
+            let give_up_phase = Phase::WorkOver;
+            self.partition_manager = records::open_manager(actor, client, give_up_phase).await;
         }
     }
 
@@ -153,6 +154,7 @@ impl Embedder {
     async fn read_locally(&self) {
         let actor = &self.actor;
         let client = &self.client;
+        // The query below is for release 2 of the ledger. The other scenarios have no ledger, or begin without that release.
         let runs_latest_ledger = actor.shape().program == Program::Ledger;
         if !runs_latest_ledger {
             return;
@@ -171,7 +173,7 @@ impl Embedder {
         let ledger = client.typed::<Ledger<2>>();
         let request = TypedClient::query_local(&ledger, commit_index, &query);
         let Ok(reply) = actor.call_needing(needs, request).await else { return };
-        // The reference model must give the same reply at the commit index or later.
+        // The reference model must give the same reply at the commit index or later. `None` means that it lacks the ledger.
         actor.claim(When::Since(commit_index), reply, move |reply, state| {
             let model_ledger = &state.accounts.as_ref()?.ledger;
             Some(model_ledger.query(query.clone()) == *reply)
@@ -255,8 +257,9 @@ impl Embedder {
         let shutdown_began_ns = self.actor.progress().now_ns;
         let had_lock = self.holds_lock();
         let mut guard = self.lock_guard.take();
-        // In half of the cases the application drops its guard first. Otherwise it holds on until the shutdown revokes it.
-        if guard.is_some() && !self.actor.one_in(2) {
+        // In half of the cases the application drops its guard first. Otherwise it keeps it until the shutdown revokes the lock.
+        let drops_guard_first = guard.is_some() && !self.actor.one_in(2);
+        if drops_guard_first {
             guard = None;
         }
         let hold_until_lost = async {

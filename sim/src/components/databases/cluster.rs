@@ -1,4 +1,7 @@
 //! The nodes, their jobs and their network, and the rules for their replies and events.
+//!
+//! In a *transfer*, a node fetches a copy of another node's database, and then installs it. The rows of a database include a
+//! *hash chain* of all changes, so one number shows whether two databases are equal.
 
 use core::fmt::Arguments;
 use core::mem::{replace, swap, take};
@@ -35,6 +38,7 @@ const NETWORK_DELAY_MILLIS: u64 = 10;
 const STORE_TASK_MILLIS: u64 = 2;
 /// Duration of a job that stalls.
 const STALL_MILLIS: u64 = 35_000;
+/// The forged sender of a message.
 const NON_MEMBER_ID: u64 = 9;
 /// Number of commands that are proposed at the same time.
 const COMMANDS_PER_BURST: u64 = 8;
@@ -62,7 +66,8 @@ pub(super) struct Cluster {
     pub(super) processes: Processes<NodeId, Stored>,
     /// Percentage of the transfer messages that are lost, forged, truncated, duplicated or replaced.
     pub(super) transfer_fault_percent: u64,
-    /// The step that the world takes in the middle of a slow read. While it is `None`, no job is slow, stalls or fails.
+    /// One random step of the simulation, which runs in the middle of a slow read. `None` disables all faults of jobs: slow
+    /// reads, stalls and failures.
     pub(super) step_during_read: Option<fn(&mut Cluster)>,
     /// The node that is in the middle of a slow read.
     pub(super) slow_reader: Option<NodeId>,
@@ -124,8 +129,8 @@ impl Cluster {
                 self.start(id);
                 self.send_query(id);
             }
-            let first_new_index =
-                lock(&chain_history).range(last_old_index.next()..).next().map(|(index, _)| *index);
+            let new_indexes = last_old_index.next()..;
+            let first_new_index = lock(&chain_history).range(new_indexes).next().map(|(index, _)| *index);
             if let Some(new_index) = first_new_index {
                 if self.served_indexes.values().all(|served_index| *served_index >= new_index) {
                     return;
@@ -277,6 +282,7 @@ impl Cluster {
             let message_kind = parcel.length;
             let earlier_payloads = self.payloads_by_kind.entry(message_kind).or_default();
             earlier_payloads.push(bytes.clone());
+            // A replay repeats either a very recent payload, or one that may be from an earlier transfer.
             let replayable_count = *pick(&mut self.rng, &[4, 200]);
             let replay_start = earlier_payloads.len().saturating_sub(replayable_count);
             if self.rng.chance(self.transfer_fault_percent, 100) {
@@ -383,7 +389,7 @@ impl Driver for Cluster {
             // The faults of jobs are disabled.
             return job.run();
         };
-        // A job that reads an immutable view of the state sometimes fails.
+        // A background job that reads an immutable copy of the state sometimes fails. `observe` is `None` for a snapshot job.
         if let Some(background_job) = job.observe()
             && background_job.uses_copy()
             && self.rng.chance(1, 200)

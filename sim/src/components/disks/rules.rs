@@ -19,7 +19,7 @@ pub(super) struct Checker {
     pub(super) metadata: Metadata,
     /// Log index of the last change of `metadata`.
     metadata_index: LogIndex,
-    /// Number of changes of any partition's replicas.
+    /// Number of times that a partition's replicas or its reassignment have changed.
     pub(super) move_count: u64,
     /// Bytes that were sent to each partition.
     pub(super) produced_bytes: SortedMap<PartitionId, u64>,
@@ -64,8 +64,10 @@ impl Checker {
     /// Checks and counts a change of a partition's replicas, or the start or the end of its reassignment.
     fn observe_move(&mut self, before: &Partition, after: &Partition) {
         self.move_count += 1;
-        let drops_in_sync_replica =
-            before.reassignment.is_none() && after.replicas.len() < before.in_sync.len();
+        let was_moving = before.reassignment.is_some();
+        let is_moving = after.reassignment.is_some();
+        // If fewer replicas remain than were in sync, at least one in-sync replica was dropped.
+        let drops_in_sync_replica = !was_moving && after.replicas.len() < before.in_sync.len();
         if drops_in_sync_replica {
             let kept_down_node = after.replicas.iter().find(|node| self.down_before_surplus.contains(node));
             assert_eq!(
@@ -73,19 +75,18 @@ impl Checker {
                 "a partition has dropped a replica in favor of a node that is down"
             );
         }
-        let has_move_ended = after.reassignment.is_none();
-        if has_move_ended {
+        if !is_moving {
             let original_replicas = replicas_before_move(before);
             let spans_more_racks = after.replicas.len() == original_replicas.len()
                 && self.rack_count(&after.replicas) > self.rack_count(original_replicas);
-            let is_canceled = before.reassignment.is_some() && after.replicas == original_replicas;
+            let is_canceled = was_moving && after.replicas == original_replicas;
             self.marks.add_if(Mark::Respread, spans_more_racks);
             self.marks.add_if(Mark::Grown, after.replicas.len() > original_replicas.len());
             self.marks.add_if(Mark::Shrunk, after.replicas.len() < original_replicas.len());
             self.marks.add_if(Mark::Canceled, is_canceled);
         }
-        let new_replicas = after.adding().filter(|node| !before.replicas.contains(node));
-        for node in new_replicas {
+        let newly_added_replicas = after.adding().filter(|node| !before.replicas.contains(node));
+        for node in newly_added_replicas {
             // The controller can tell whether a replica fits only if it knows all data that the disk will receive.
             if self.controller_knows_all_records && !self.is_catching_up(node) {
                 self.filled_only_by_moves.insert(node);

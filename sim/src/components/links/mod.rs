@@ -10,8 +10,10 @@
 //! share the link with the records. The first 36 seeds are all combinations of three transfers, two partition counts, two
 //! round trips and three bandwidths, with records of 1 KB and a queue of 50 ms. Later seeds also draw the round trip, the size
 //! of the records, a queue of 10 ms to 5 s, and a *neighbor*: another user of the client's `PartitionManager`.
-//! The *payload* is the values of the transferred records. Before some catch-ups, node 3 has led, has deleted its records,
-//! and has been replaced in an unclean election.
+//!
+//! Nodes 1 and 2 are on the *near* side of the link, and node 3 is the *far* node. The *payload* is the values of the
+//! transferred records. Before some catch-ups, node 3 has led, has deleted its records, and has been replaced in an unclean
+//! election.
 //!
 //! | Invariant | Limit |
 //! |---|---|
@@ -102,7 +104,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     // This limit is generous, and only ends a run that hangs.
     let time_limit = case.transmission_time(case.payload_bytes()) * 5 + Duration::from_secs(300);
     let result = catch_panic(|| run_paused(seed, async { timeout(time_limit, run(case, seed)).await }));
-    let is_ok = matches!(&result, Ok(Ok(measurement)) if measurement.meets_limits(case));
+    let has_passed = matches!(&result, Ok(Ok(measurement)) if measurement.meets_limits(case));
     let summary = match result {
         Ok(Ok(measurement)) => measurement.to_string(),
         Ok(Err(_elapsed)) => "the transfer does not end".to_owned(),
@@ -111,7 +113,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     if verbose {
         println!("{case}: {summary}");
     }
-    let violation = if is_ok { None } else { Some(format!("{case}: {summary}")) };
+    let violation = if has_passed { None } else { Some(format!("{case}: {summary}")) };
     Outcome { violation, ..Outcome::default() }
 }
 
@@ -220,9 +222,9 @@ async fn check_partial_batch_is_sent(cluster: &mut Cluster) {
     let producer = Producer::new(open_manager(cluster.near_client()).await, NEIGHBOR_TOPIC, settings);
     producer.send(Record::default()).await.expect("a record is written");
     // The records and deletions of the rejoin check may still be on their way. Wait until the count is stable for a second.
-    let mut record_count_before = 0;
-    while cluster.record_count(FIRST_NODE) != record_count_before {
-        record_count_before = cluster.record_count(FIRST_NODE);
+    let mut stable_record_count = 0;
+    while cluster.record_count(FIRST_NODE) != stable_record_count {
+        stable_record_count = cluster.record_count(FIRST_NODE);
         sleep(Duration::from_secs(1)).await;
     }
     cluster.kill_node(FAR_NODE);
@@ -236,7 +238,7 @@ async fn check_partial_batch_is_sent(cluster: &mut Cluster) {
     timeout(settings.timeout / 3, both_sends).await.expect_err("nothing commits without the follower");
     // Each of the two batches has one record.
     assert_eq!(
-        cluster.record_count(FIRST_NODE) - record_count_before,
+        cluster.record_count(FIRST_NODE) - stable_record_count,
         2,
         "a partial batch waits for the commit of the one before it"
     );
@@ -264,7 +266,7 @@ async fn produce(partition_manager: Arc<PartitionManager>, case: Case) {
     // Each writer has one record in flight at a time.
     let writers_per_partition = in_flight_per_partition.clamp(1, records_per_partition);
     for writer_index in 0..writers_per_partition {
-        // The writers of a partition share its records evenly. The first ones also take the remainder.
+        // The writers of a partition share its records evenly. The first writers take one more each, for the remainder.
         let record_count = (records_per_partition - writer_index).div_ceil(writers_per_partition);
         for partition in 0..case.partition_count {
             let producer = Arc::clone(&producer);

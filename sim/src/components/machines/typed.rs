@@ -1,4 +1,6 @@
 //! A typed state machine, and a model of its answers to valid and invalid requests.
+//!
+//! The state machine runs beside the key-value store. `own_command` and `own_query` add the prefix that routes a request to it.
 
 use core::time::Duration;
 
@@ -27,7 +29,7 @@ const NEXT_TAG: u8 = 1;
 const DEPTH_MAX: usize = 16;
 /// Feature level from which the depth of a command is limited.
 const DEPTH_LIMITED_LEVEL: u16 = 5;
-/// The mode, which is a query's last byte, that makes the query wait until its reply changes.
+/// The last byte of a typed query is its *mode*. This mode makes the query wait until its reply changes.
 const WATCH_MODE: u8 = 1;
 
 /// A state machine that sums the numbers in its commands.
@@ -77,7 +79,7 @@ impl Replicated for Counter {
         self.total
     }
 
-    fn query(&self, _: u64) -> u64 {
+    fn query(&self, _seen_total: u64) -> u64 {
         self.total
     }
 
@@ -85,11 +87,11 @@ impl Replicated for Counter {
         *seen_total == self.total
     }
 
-    fn watched_prefix(_: &u64) -> Bytes {
+    fn watched_prefix(_seen_total: &u64) -> Bytes {
         NAME.into()
     }
 
-    /// Forgets the changes that lead to an odd total, as if they had been compacted.
+    /// Returns the counter's only key, or `None` for "unknown". A change to an odd total counts as compacted.
     fn keys_changed_after(&self, index: LogIndex) -> Option<Vec<Bytes>> {
         let is_compacted = index < self.changed_index && !self.total.is_multiple_of(2);
         if self.reports_keys && !is_compacted { Some(vec![NAME.into()]) } else { None }
@@ -103,7 +105,7 @@ impl Replicated for Counter {
         self.deadline = None;
     }
 
-    fn max_depth(_: u16) -> usize {
+    fn max_depth(_version: u16) -> usize {
         DEPTH_MAX
     }
 
@@ -114,7 +116,8 @@ impl Replicated for Counter {
 
 /// The model of [`Counter`].
 ///
-/// It also implements the typed interface of a state machine on disk, which must encode the same answers as one in memory.
+/// It also implements the typed interface of a *database*, a state machine on disk, which must encode the same answers as one
+/// in memory. That interface provides `serve_command` and `serve_query`, which decode a request and encode its result.
 #[derive(Default)]
 pub(super) struct CounterModel {
     total: u64,
@@ -139,7 +142,7 @@ impl DatabaseApi for CounterModel {
 #[derive(Debug, Deserialize, PartialEq)]
 enum CommandResult {
     Answer(u64),
-    /// The command needs a later version than this active one.
+    /// The command needs a later version. The field is the active version.
     TooEarly(u16),
     Malformed,
 }
@@ -152,10 +155,11 @@ pub(super) fn random_command(rng: &mut Stream) -> Bytes {
     bytes.extend(vec![NEXT_TAG; depth]);
     bytes.push(ZERO_TAG);
     match rng.below(8) {
-        // The truncation keeps at least the tag.
+        // A truncation, which keeps at least the tag.
         0 => bytes.truncate(1 + below(rng, bytes.len())),
         // A trailing byte.
         1 => bytes.push(0),
+        // The command stays well-formed.
         _ => {}
     }
     own_command(&bytes)
@@ -197,9 +201,10 @@ impl CounterModel {
         // Mode 0 asks for an immediate reply, 1 is `WATCH_MODE`, and 2 is invalid.
         let mode = rng.below(3);
         let mut query = codec::encode(&(seen_total, mode));
-        // Half of the queries have no mode.
-        let dropped_bytes = below(rng, 2);
-        query.truncate(query.len() - dropped_bytes);
+        let omits_mode = below(rng, 2) == 1;
+        if omits_mode {
+            query.truncate(query.len() - 1);
+        }
         let database_result = CounterModel::serve_query(&query, |_| Ok(self.total));
         assert_eq!(database_result.ok(), Some(machine.query(&own_query(&query))), "wrong reply to {query:?}");
     }

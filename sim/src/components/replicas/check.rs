@@ -13,7 +13,7 @@ impl World {
         let log = &host.log;
         assert!(high_watermark <= log.end(), "what is committed is in the log");
         check_isr_has_fetched(host);
-        // A leader from before an unclean election may commit records that are lost.
+        // A deposed leader from before an unclean election may still commit records, which that election has lost.
         if let Some(leader_epoch) = host.leader_epoch()
             && leader_epoch < self.last_unclean_epoch
         {
@@ -40,6 +40,7 @@ impl World {
         for host in &self.hosts {
             let Some(replica) = &host.replica else { continue };
             replica.assert_invariants();
+            // The replica must know the offsets at which the log on its host begins and ends.
             let extent = replica.log();
             assert_eq!((extent.start.value(), extent.end.value()), (host.log.start, host.log.end()));
             self.check_high_watermark(host, replica.high_watermark().value());
@@ -66,7 +67,9 @@ impl World {
     fn check_latest_offset(&self) {
         let Some(leader) = self.partition_metadata().leader else { return };
         let Some(replica) = &self.hosts[host_index_of(leader)].replica else { return };
-        if replica.leads() == Some(self.partition_metadata().leader_epoch)
+        let leads_in_current_epoch = replica.leads() == Some(self.partition_metadata().leader_epoch);
+        // A new leader reports no offset until it has committed the records of earlier epochs.
+        if leads_in_current_epoch
             && let Ok(latest_offset) = replica.latest()
             && let Some(last_committed_offset) = self.committed_records.keys().last()
         {
@@ -80,13 +83,14 @@ impl World {
     fn check_one_leader_per_epoch(&mut self) {
         for host in &self.hosts {
             let Some(epoch) = host.leader_epoch() else { continue };
-            let leader = *self.leaders_by_epoch.entry(epoch).or_insert(host.node);
-            assert_eq!(leader, host.node, "two nodes lead in epoch {epoch}");
+            let first_leader = *self.leaders_by_epoch.entry(epoch).or_insert(host.node);
+            assert_eq!(first_leader, host.node, "two nodes lead in epoch {epoch}");
         }
     }
 
-    /// Checks that every replica that may be elected has all committed records on its disk. A node that returned with
-    /// another disk is exempt until it has registered that disk.
+    /// Checks that each replica in the ISR or the ELR (KIP-966) has all committed records on its disk.
+    ///
+    /// A *token* identifies a disk. A node that has restarted with another disk is exempt until it has registered that disk.
     fn check_electable_replicas(&self) {
         let partition = self.partition_metadata();
         for node in partition.in_sync.iter().chain(&partition.eligible) {

@@ -1,7 +1,8 @@
 //! Runs a few [`SwimNode`]s with their driver, quinn and TLS, on one host or on several, over IPv4 or IPv6.
 //!
 //! After each start, crash, departure or change of metadata, the members must agree on who is alive, and on the metadata.
-//! A misconfigured member either does not start, or stays alone and reports the reason. A clone is reported, too.
+//! A misconfigured member either does not start, or stays alone and reports the reason. A *clone*, which is a second process
+//! with the certificate of a running member, must be reported, too.
 
 use core::time::Duration;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -85,7 +86,7 @@ struct Member {
     metadata: Vec<u8>,
 }
 
-/// Runs one seed, and returns the number of its datagrams, which serves as its trace. Panics if a rule is violated.
+/// Runs one random seed, and panics if a rule is violated. Returns the number of datagrams, which stands in for a trace hash.
 pub(super) fn run_seed(seed: u64) -> u64 {
     let seed = Seed::new(seed);
     run_paused(seed, async {
@@ -125,15 +126,15 @@ impl World {
         let address = SocketAddr::new(ip, 7000 + u16::from(member_number));
         // Only loopback members bind the wildcard address. Any other would ask the real operating system for a route.
         let binds_wildcard = self.is_one_host && is_ipv6 == self.is_ipv6 && self.rng.chance(1, 2);
-        let mut seed_names = vec![ALL_SOCKETS_NAME.to_owned()];
+        let mut peer_names = vec![ALL_SOCKETS_NAME.to_owned()];
         if binds_wildcard && !is_ipv6 {
             // This second loopback address leads to the member's own socket, which the member must recognize.
-            seed_names.push(format!("127.0.0.2:{}", address.port()));
+            peer_names.push(format!("127.0.0.2:{}", address.port()));
         }
         SwimConfig {
             bind_addr: if binds_wildcard { with_wildcard_ip(address) } else { address },
             advertise_addr: Some(address),
-            known_peers: seed_names.iter().map(|name| name.parse().expect("a valid name")).collect(),
+            known_peers: peer_names.iter().map(|name| name.parse().expect("a valid name")).collect(),
             cluster: "simulated".to_owned(),
             credentials: Some(credentials(Caller::Node(node_id(member_number.into())), TRUSTED_AUTHORITY)),
             ..SwimConfig::default()
@@ -180,15 +181,15 @@ impl World {
         );
     }
 
-    /// Checks that each member considers exactly the running members alive, and has their current metadata.
+    /// Returns whether each member considers exactly the running members alive, and has their current metadata.
     async fn all_agree(&self) -> bool {
         let mut all_agree = true;
         for Member { node: observer, .. } in self.members.values() {
-            let mut live_members = observer.members().await.expect("a member runs");
-            live_members.retain(|member| !matches!(member.state, State::Dead | State::Left));
-            all_agree &= live_members.len() == self.members.len();
+            let mut alive_or_suspect = observer.members().await.expect("a member runs");
+            alive_or_suspect.retain(|member| !matches!(member.state, State::Dead | State::Left));
+            all_agree &= alive_or_suspect.len() == self.members.len();
             for Member { node: subject, metadata } in self.members.values() {
-                let is_alive = live_members
+                let is_alive = alive_or_suspect
                     .iter()
                     .any(|member| member.record.id == subject.id() && member.state == State::Alive);
                 let has_metadata =
@@ -236,13 +237,14 @@ impl World {
                 expected_dial_failure = Some(DialFailure::OtherCluster);
             }
             Mistake::SeedOfOtherAddressFamily => {
-                let seed_address = self.members[&FIRST_MEMBER].node.address();
-                let seed_name = seed_address.to_string().parse().expect("an address is a name");
-                config = SwimConfig { known_peers: vec![seed_name], ..other_family_config };
+                let peer_address = self.members[&FIRST_MEMBER].node.address();
+                let peer_name = peer_address.to_string().parse().expect("an address is a name");
+                config = SwimConfig { known_peers: vec![peer_name], ..other_family_config };
                 expected_dial_failure = Some(DialFailure::AddressFamily);
             }
         }
         let misconfigured_member = match (mistake, self.start(config)) {
+            // The member has refused to start, with the right error. `NotOurs` means that the certificate is another's.
             (Mistake::IdContradictsCertificate, Err(SwimNodeError::NotOurs(_)))
             | (Mistake::ClusterContradictsCertificate, Err(SwimNodeError::NotOurs(_)))
             | (Mistake::AdvertisesWildcard, Err(SwimNodeError::Wildcard(_)))

@@ -37,7 +37,7 @@ pub struct Report {
     pub marks: BTreeMap<&'static str, u64>,
     /// Whether the linearizability check reached its step limit, and so gave no result for a register.
     pub undecided: bool,
-    /// Number of events that the trace has recorded.
+    /// Number of records in the trace.
     pub records: u64,
     /// Hash of the trace. The same scenario always has the same hash.
     pub hash: u64,
@@ -82,11 +82,11 @@ pub(super) fn run_with_reseed<P: Protocol>(
 pub(super) enum Event<P: Protocol> {
     /// The first process of a node starts.
     Start { node: u64 },
-    /// A node gets a message, the end of a sync, or a timer.
+    /// A message arrives at a node, a sync of its disk completes, or one of its timers fires.
     Node { node: u64, event: NodeEvent<P> },
     /// The protocol is asked for the next client request, and may decline. Attempts are numbered from 1.
     Request { attempt_number: u64 },
-    /// A reply reaches its client.
+    /// A reply reaches its client. The `tag` identifies the message in the timeline.
     Reply { tag: MessageTag, request_id: RequestId, reply: P::Reply },
     /// A fault begins or ends.
     Fault { fault_index: usize, is_active: bool },
@@ -108,7 +108,7 @@ pub(super) struct Run<'a, P: Protocol> {
     /// The random streams of disks and faults.
     pub(super) choices: Choices,
     pub(super) trace: Trace,
-    /// The counters so far. The other fields are set when the run ends.
+    /// The report so far. Its violation, duration and trace figures are set only when the run ends.
     pub(super) report: Report,
     /// Number of messages that were sent so far.
     message_count: u64,
@@ -149,7 +149,7 @@ impl<P: Protocol> Run<'_, P> {
             self.run_until(reseed_at_ns.min(end_ns))?;
             self.reseed(seed);
         }
-        // The bound is exclusive, and events at `end_ns` belong to the run.
+        // The bound of `run_until` is exclusive, and events at `end_ns` belong to the run.
         self.run_until(end_ns + 1)?;
         self.world.now_ns = end_ns;
         self.check_final_invariants()
@@ -163,7 +163,7 @@ impl<P: Protocol> Run<'_, P> {
         self.choices = Choices::new(seed.child("choices", 0));
     }
 
-    /// Processes all events that are due before `until_ns`, in nanoseconds.
+    /// Handles all events that are due strictly before `until_ns`.
     fn run_until(&mut self, until_ns: u64) -> Verdict {
         let mut events_at_this_instant = 0;
         while let Some(next_at_ns) = self.queue.next_at()
@@ -218,7 +218,8 @@ impl<P: Protocol> Run<'_, P> {
             self.queue.push(next_attempt_at_ns, Event::Request { attempt_number: attempt_number + 1 });
         }
         let id = RequestId(self.report.requests + 1);
-        let Some((to, input)) = self.protocol.request(id, self.scenario.nodes, &mut rng) else { return };
+        let node_count = self.scenario.nodes;
+        let Some((to, input)) = self.protocol.request(id, node_count, &mut rng) else { return };
         self.report.requests += 1;
         self.trace.record_text(now_ns, format_args!("request {} to node {to}: {input:?}", id.0));
         self.world.requests.push(Request { input: input.clone(), called: self.world.now(), reply: None });

@@ -174,6 +174,7 @@ impl RetentionOptions {
 /// Default time that the creation of a topic waits for enough active nodes.
 pub const NODE_STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Creates a topic. If too few nodes are active, it waits for more, and tries once again.
 async fn create(
     manager: &PartitionManager,
     new_topic: NewTopic,
@@ -184,6 +185,7 @@ async fn create(
     let id = match manager.create_topic(new_topic.clone()).await {
         // The nodes may still be starting.
         Err(PartitionError::Assign(AssignError::TooFewNodes { replicas, nodes: active_count })) => {
+            // This completes the notice about what the command is waiting for.
             let describe_stall = || {
                 format!(
                     "{}, one for each replica; available: {active_count}",
@@ -209,7 +211,7 @@ async fn delete(
 ) -> Result<(), Failure> {
     if confirmation.will_ask() {
         let offsets_by_partition = offsets::fetch_offsets(manager.clone(), name.to_owned()).await?;
-        // A partition that has not answered has no offsets.
+        // The entry of a partition whose leader has not answered is `None`.
         let record_count: u64 =
             offsets_by_partition.iter().flatten().map(offsets::PartitionOffsets::record_count).sum();
         let unanswered_count = offsets_by_partition.iter().filter(|offsets| offsets.is_none()).count();
@@ -270,6 +272,7 @@ async fn configure(
     Ok(())
 }
 
+/// Runs the `topic` command.
 pub async fn topic(options: &Options) -> Result<(), Failure> {
     match &options.action {
         Action::Create { connection, name, partitions, replicas, min_in_sync, unclean, keep: retention } => {
@@ -299,7 +302,8 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
                 ..old_spec.clone()
             };
             let sets_retention = retention.has_any_limit() || *keep_all;
-            if replicas.is_some() || min_in_sync.is_some() || sets_retention {
+            let has_any_setting = replicas.is_some() || min_in_sync.is_some() || sets_retention;
+            if has_any_setting {
                 configure(&manager, &old_spec, &new_spec).await?;
             } else {
                 println!(

@@ -52,8 +52,7 @@ pub fn main<P: Protocol + Sync>(protocol: &P) -> ExitCode {
 pub fn command_line<P: Protocol + Sync>(protocol: &P, arguments: impl IntoIterator<Item = OsString>) -> u8 {
     protocol.setting().assert_valid();
     let mut arguments: Vec<OsString> = arguments.into_iter().collect();
-    let binary_name =
-        arguments.first().map(|binary_name| binary_name.to_string_lossy().into_owned()).unwrap_or_default();
+    let binary_name = arguments.first().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     // A bare `--` only separates arguments, and does not count as one.
     let has_no_command = arguments.iter().skip(1).all(|argument| argument == "--");
     if has_no_command {
@@ -100,7 +99,7 @@ fn execute<P: Protocol + Sync>(
         }
         "sweep" => run_sweep(protocol, matches, binary_name),
         "shrink" => run_shrink(protocol, matches, binary_name),
-        // These two explain a violation, so finding one is no failure.
+        // `report` and `inevitable` explain a violation, so they pass even if there is one.
         "report" => {
             explain::write_timeline(protocol, &load_scenario(protocol, matches)?, matches, binary_name)?;
             Ok(Outcome::Passed)
@@ -140,8 +139,8 @@ fn run_and_print<P: Protocol>(
         let file = File::create(path).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
         writer = Some(Box::new(BufWriter::new(file)));
     }
-    let picture = None;
-    let report = run(protocol, scenario, Trace::new(writer, picture));
+    let timeline = None;
+    let report = run(protocol, scenario, Trace::new(writer, timeline));
     let Scenario { seed, nodes: node_count, faults, .. } = scenario;
     println!("seed: {seed}, nodes: {node_count}, faults: {} (- had no effect)", faults.len());
     for fault_window in faults {
@@ -170,10 +169,10 @@ fn run_sweep<P: Protocol + Sync>(
 ) -> Result<Outcome, String> {
     let first_seed: u64 = argument_value(matches, "from");
     let seed_count: u64 = argument_value(matches, "seeds");
-    let end_seed =
+    let end_seed_exclusive =
         first_seed.checked_add(seed_count).ok_or("the last seed must fit into 64 bits; lower --from")?;
     let seeds = Seeds {
-        range: first_seed..end_seed,
+        range: first_seed..end_seed_exclusive,
         shard: argument_value(matches, "shard"),
         jobs: argument_value(matches, "jobs"),
     };
@@ -208,6 +207,7 @@ fn print_summary<P: Protocol>(protocol: &P, summary: &Summary) {
     let Summary { simulated: duration, requests: request_count, replies: reply_count, .. } = summary;
     println!("{reply_count} of {request_count} requests were answered in {duration:.0?} of simulated time");
     println!("effects of the faults:");
+    // Only the kinds of faults that the protocol claims to survive are injected.
     let injected_kinds = KINDS.iter().filter(|kind| protocol.survives(**kind));
     for kind in injected_kinds {
         println!("  {:<18} {:>12}", kind.name(), summary.effects.of(*kind));
@@ -237,7 +237,8 @@ fn run_shrink<P: Protocol + Sync>(
     binary_name: &str,
 ) -> Result<Outcome, String> {
     let scenario = load_scenario(protocol, matches)?;
-    let Some(shrunk) = shrink(protocol, &scenario, argument_value(matches, "runs")) else {
+    let runs_max = argument_value(matches, "runs");
+    let Some(shrunk) = shrink(protocol, &scenario, runs_max) else {
         println!("no violation: there is nothing to shrink");
         return Ok(Outcome::Passed);
     };

@@ -18,6 +18,7 @@ const EXPIRY_NOTICE_SECONDS: u64 = 14 * 86_400;
 /// Lowest disk usage that is reported.
 const DISK_NOTICE_PERCENT: u128 = 90;
 
+/// Adds the problems in the vitals to `findings`. `now_seconds` is the Unix time of the host on which this command runs.
 pub fn examine(health: &ClusterHealth, now_seconds: u64, findings: &mut Vec<Finding>) {
     let mut vitals_by_node = BTreeMap::new();
     for member in &health.members {
@@ -38,6 +39,7 @@ pub fn examine(health: &ClusterHealth, now_seconds: u64, findings: &mut Vec<Find
         findings.push(Finding::note("duplicate_id", message, next_step).for_node(node));
     }
     for (node, vitals) in vitals_by_node {
+        // The peer has sent a message that Raft rules out, unless it or this node has lost log entries.
         if let Some(peer) = vitals.raft_violation {
             let message = format!(
                 "within the last 15 minutes, a message of node {peer} has shown to node {node} that one of them lost acknowledged entries"
@@ -143,6 +145,7 @@ fn examine_certificates(
     }
 }
 
+/// Returns whether a certificate expires soon, or has expired. Both times are Unix times.
 fn expires_soon(expiry_seconds: u64, now_seconds: u64) -> bool {
     expiry_seconds.saturating_sub(now_seconds) < EXPIRY_NOTICE_SECONDS
 }
