@@ -1,6 +1,6 @@
 //! Measures the latencies of a node's requests and disk writes, for its metrics and for the [`Vitals`] in its health reply.
 //!
-//! The event loop passes the times that it has read anyway, so a measurement reads no clock.
+//! The event loop passes in the times that it reads for each step, so a measurement costs no additional clock read.
 
 use core::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::node::Vitals;
 
 /// Length of a period. The vitals cover the current one and the one before it.
 const PERIOD_DURATION: Duration = Duration::from_secs(5);
-/// Number of buckets into which the range from each power of two microseconds to the next is divided.
+/// Number of histogram buckets between two consecutive powers of two, in microseconds.
 const BUCKETS_PER_DOUBLING: u64 = 4;
 /// Number of buckets. The last one begins at two hours.
 const BUCKET_COUNT: usize = 128;
@@ -166,9 +166,10 @@ fn bucket_of(duration: Duration) -> usize {
     let micros = saturating_u64(duration.as_micros());
     // No bucket is narrower than one microsecond.
     let width_log2 = if micros < BUCKETS_PER_DOUBLING { 0 } else { (micros / BUCKETS_PER_DOUBLING).ilog2() };
-    let micros_in_widths = micros >> width_log2;
-    // Each doubling of the width halves `micros_in_widths`, and adding the buckets of one doubling makes up for that.
-    let bucket = u64::from(width_log2) * BUCKETS_PER_DOUBLING + micros_in_widths;
+    // The lower bound of the bucket, as a multiple of its width.
+    let lower_bound_in_widths = micros >> width_log2;
+    // That multiple halves whenever the width doubles, so each doubling adds an offset, which keeps the indexes consecutive.
+    let bucket = u64::from(width_log2) * BUCKETS_PER_DOUBLING + lower_bound_in_widths;
     to_usize(bucket).min(BUCKET_COUNT - 1)
 }
 

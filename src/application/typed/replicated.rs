@@ -66,8 +66,8 @@ use crate::base::id::LogIndex;
 /// * Commands, queries and their results are encoded with bincode, which is not self-describing. Add new enum variants
 ///   at the end. [`SnapshotFormat::Bincode`] lists the serde features that bincode does not support.
 ///
-/// `docs/develop/state-machine-rules.md#requirements` has the full list, and `docs/develop/state-machine.md` a service
-/// in three processes.
+/// `docs/develop/state-machine-rules.md#requirements` has the full list. `docs/develop/state-machine.md` builds a
+/// service that runs in three processes.
 pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     /// A request to change the state. Commands are stored in the log, so add new enum variants at the end.
     type Command: DeserializeOwned + Serialize;
@@ -102,9 +102,9 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     /// Applies a committed command with the semantics of [`Context::version`], and returns the result for the client.
     fn apply(&mut self, context: &Context, command: Self::Command) -> Self::Answer;
 
-    /// Applies a committed command like [`apply`](Replicated::apply), which the default calls, but may fail.
+    /// Applies a committed command like [`apply`](Replicated::apply), but may fail.
     ///
-    /// A node always calls this method.
+    /// A node always calls this method. The default calls `apply`.
     ///
     /// # Errors
     ///
@@ -145,9 +145,9 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
         permissions.deny_without_authorizer()
     }
 
-    /// Returns the number of levels to which commands and queries may be nested while `version` is active.
+    /// Returns the maximum nesting depth of commands and queries while `version` is active.
     ///
-    /// Each enum, struct, tuple, option, sequence and map is a level. A deeper command has no effect. The limit applies to
+    /// Each enum, struct, tuple, option, sequence and map adds 1. A deeper command has no effect. The limit applies to
     /// commands once the cluster has feature level 5 or higher. Changing it needs a new version. The default is 1,024.
     #[must_use]
     fn max_depth(_version: u16) -> usize {
@@ -358,10 +358,13 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     /// # The round-trip check
     ///
     /// A node checks each snapshot before it compacts the log, which takes the memory of up to two more copies of the
-    /// state. It decodes the bytes without a call of `restored`, and expects the same encoding or the same serialized
-    /// fields, in any order of a `HashMap`. So mark a field that `load` derives from that order with `#[serde(skip)]`,
-    /// and sort a set that you serialize as text. Floats must survive exactly, for which serde_json needs its feature
-    /// `float_roundtrip`. This crate's feature `config` enables it.
+    /// state. It decodes the bytes without calling `restored`. The decoded state must have the same encoding or the same
+    /// serialized fields, apart from the iteration order of a `HashMap`. Therefore:
+    ///
+    /// - if `load` derives a field from that order, mark the field with `#[serde(skip)]`;
+    /// - if you serialize a set as text, sort it;
+    /// - floats must survive exactly. For that, serde_json needs its feature `float_roundtrip`, which this crate's feature
+    ///   `config` enables.
     ///
     /// The check does not detect:
     ///

@@ -1,7 +1,8 @@
 //! Queues in the key-value store: the algorithm behind locks, elections, semaphores, barriers and registrations.
 //!
-//! Each participant adds an ephemeral key, and the log index at which the key was created orders the queue. The
-//! participant reads the queue, and watches for the changes that can let it proceed:
+//! Each participant adds an *entry*: an ephemeral key with its value and metadata, a [`kv::Entry`]. The log index at which the
+//! key was created orders the queue, and is the participant's *fencing token*. The participant reads the queue, and watches for
+//! the changes that can let it proceed:
 //!
 //! ```text
 //!   enter ─► read the queue ─► check the rule ─┬─► proceed
@@ -19,8 +20,8 @@
 //! records in a separate key, the *marker*, that the barrier was open:
 //!
 //! ```text
-//!   enough participants ─► record: the barrier was open for all entries up to the last ─► proceed
-//!   too few ─► was it open for this entry? ─┬─► proceed
+//!   enough participants ─► write the marker: open for all present entries ─► proceed
+//!   too few ─► marker covers this entry? ───┬─► proceed
 //!                                           └─► watch
 //! ```
 //!
@@ -149,8 +150,8 @@ impl Rule {
 /// 1. Apply the transaction from [`entry`](Place::entry) in a session, and pass its log index to
 ///    [`entered`](Place::entered).
 /// 2. Run each [`query`](Place::query) and each [`change`](Place::change), and pass the results to
-///    [`answered`](Place::answered) and [`changed`](Place::changed). When both return `None`, the participant may
-///    proceed.
+///    [`answered`](Place::answered) and [`changed`](Place::changed). When `query` and `change` both return `None`,
+///    the participant may proceed.
 /// 3. To release the entry, call [`leave`](Place::leave), apply the [`removal`](Place::removal), and pass its result to
 ///    [`removed`](Place::removed).
 #[derive(Clone, Debug)]
@@ -174,7 +175,7 @@ pub struct Place {
 
 #[derive(Clone, Debug)]
 enum State {
-    /// Reads the queue. The scan is the one for the next page.
+    /// Reads the queue. The scan requests the next page.
     Reading(Scan),
     /// Watches for a change that may let the participant proceed.
     Waiting {
@@ -239,7 +240,7 @@ impl Place {
         &self.key
     }
 
-    /// Returns the transaction that adds the entry to the queue.
+    /// Returns the transaction that adds the entry to the queue, as an ephemeral key.
     ///
     /// Other clients can read `value`. It defaults to the mode of the entry, `alone` or `shared`.
     #[must_use]
@@ -383,8 +384,9 @@ impl Place {
         }
     }
 
-    /// Handles the answer of a node that had applied the log up to the index `applied`. Returns `false` if a watch has timed out
-    /// without a change, and `true` otherwise.
+    /// Handles the answer to the last [`query`](Place::query), from a node that had applied the log up to the index `applied`.
+    ///
+    /// Returns `false` if a watch has timed out without a change, and `true` otherwise.
     ///
     /// # Errors
     ///
@@ -404,6 +406,7 @@ impl Place {
                     self.entries.sort_by_key(|(_, entry)| entry.created);
                     self.check_queue(page.at)?;
                 }
+                // The store no longer has the state as of the scan's log index.
                 Err(ClientError::Refused(Refusal::Compacted(_))) => self.begin_reading_latest(),
                 Err(error) => return Err(error),
             },
@@ -535,7 +538,7 @@ pub(crate) fn is_queue_entry(entry: &Entry) -> bool {
     entry.session.is_some()
 }
 
-/// Parses the value of a marker, which is a log index in decimal.
+/// Parses the value of a marker, which is a fencing token in decimal.
 fn parse_index(value: &[u8]) -> Option<LogIndex> {
     let index = str::from_utf8(value).ok()?.parse().ok()?;
     Some(LogIndex::new(index))

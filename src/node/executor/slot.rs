@@ -1,6 +1,9 @@
 //! The only part of a node that knows the type of its state machine.
 //!
-//! It moves the state machine into a job, and brings it back whether the job runs, panics or is dropped.
+//! It *lends* the state machine to a background job, and takes it back whether the job runs, panics or is dropped.
+//!
+//! An [`ExecutorTask`] lists the calls to make on the state machine. [`Work`] is the closure that makes them, and a *job* is
+//! the driver's run of that closure.
 
 use core::cell::OnceCell;
 use std::sync::{Arc, Condvar, Mutex};
@@ -18,7 +21,7 @@ pub(in crate::node) trait Slot {
 
     fn machine_mut(&mut self) -> &mut dyn StateMachine;
 
-    /// Returns the recorded results if the state machine replays a flight recording. It does not wait for a lent one.
+    /// Returns the recorded results if the state machine replays a flight recording. `None` while the state machine is lent.
     fn replay(&self) -> Option<&dyn Replay>;
 
     fn allows_lending(&self) -> bool;
@@ -26,10 +29,10 @@ pub(in crate::node) trait Slot {
     /// Moves the state machine into the work that carries out a task. `None` if lending is not allowed, or it is lent already.
     fn lend(&mut self, task: ExecutorTask) -> Option<Work>;
 
-    /// Takes the state machine back from that work, and returns the results.
+    /// Waits until the job has returned the state machine, and returns the results of its task.
     fn take_back(&mut self) -> Results;
 
-    /// Returns the work that drops `other_garbage` and then the state machine. `None` if disposal is not allowed.
+    /// Returns the work that drops `other_garbage` and then the state machine, which can be slow. `None` if disposal is not allowed.
     fn dispose(&mut self, other_garbage: Box<dyn Send>) -> Option<Work>;
 }
 
@@ -46,10 +49,15 @@ pub(in crate::node) struct TypedSlot<S> {
 
 impl<S> TypedSlot<S> {
     pub(in crate::node) fn new(machine: S) -> TypedSlot<S> {
-        TypedSlot { machine: machine.into(), return_slot: Arc::default(), lend_fn: None, dispose_fn: None }
+        TypedSlot {
+            machine: OnceCell::from(machine),
+            return_slot: Arc::default(),
+            lend_fn: None,
+            dispose_fn: None,
+        }
     }
 
-    /// Like [`Slot::machine`], with the type.
+    /// Returns the state machine with its concrete type. If it is lent, this waits for the end of the job.
     pub(in crate::node) fn typed_machine(&self) -> &S {
         self.machine.get_or_init(|| self.return_slot.wait_and_take_machine())
     }
@@ -169,11 +177,12 @@ fn lend<S: StateMachine + Send + 'static>(
     task: ExecutorTask,
 ) -> Work {
     let loan = Loan { machine: Some(machine), results: Results::default(), return_slot };
-    // If the job does not run, the node finds no precomputed results. With a count of 1, it makes one call itself.
+    // If the job does not run, report one call as completed. The node then finds no result for that call, and makes it itself.
     let result_if_not_run = JobResult::Executed { count: 1 };
     Work::with_state_machine(result_if_not_run, move |should_continue| {
         // This moves the whole loan into the closure, which would otherwise capture only two of its fields.
         let mut loan = loan;
+        // The `else` branch is never taken, because only `Loan::drop` takes the state machine out.
         let Some(machine) = &mut loan.machine else { return JobResult::Executed { count: 0 } };
         let completed_count = task.run(machine, &mut loan.results, should_continue);
         JobResult::Executed { count: completed_count }

@@ -1,4 +1,6 @@
 //! Accessors for a node's status, its state machine and its protocols, and the switches that drivers and recorders set.
+//!
+//! The field `core` is generic over the state machine, and the method `core()` returns it with that type erased.
 
 use bytes::Bytes;
 
@@ -48,7 +50,7 @@ impl<S: StateMachine> Node<S> {
         self.core().state.comparison.is_mark_due
     }
 
-    /// Returns the number of open sessions, as of the last entry that this node has applied.
+    /// Returns the number of open client sessions, as of the last entry that this node has applied.
     ///
     /// The number never exceeds [`SESSIONS_MAX`](crate::session::SESSIONS_MAX).
     #[must_use]
@@ -115,7 +117,7 @@ impl<S: StateMachine> Node<S> {
         self.core.cx.raft.as_ref().map(Raft::first_entry)
     }
 
-    /// Returns the memory used by Raft log entries, in bytes.
+    /// Returns the memory used by Raft log entries, in bytes. It is 0 until the node belongs to a cluster.
     #[must_use]
     pub fn log_bytes(&self) -> u64 {
         self.core.cx.raft.as_ref().map_or(0, Raft::log_bytes)
@@ -145,8 +147,8 @@ impl<S: StateMachine> Node<S> {
 
     /// Returns the lineage, or `None` while a restart could still change it.
     ///
-    /// After a forced recovery, each start draws a new lineage. The first write of a start, which holds the boot number, makes
-    /// that lineage permanent.
+    /// After a forced recovery, each start draws a new lineage. That lineage is permanent once the first write of the start,
+    /// which records the boot ID, is durable.
     #[cfg(feature = "quic-base")]
     pub(crate) fn durable_lineage(&self) -> Option<Lineage> {
         if self.core.cx.gate.is_boot_durable() { self.lineage() } else { None }
@@ -219,14 +221,15 @@ impl<S: StateMachine> Node<S> {
 
     /// Iterates over the encoded states of the snapshots in memory: the latest snapshot, and those being saved or sent.
     pub(crate) fn snapshot_states(&self) -> impl Iterator<Item = &Bytes> {
-        let latest_and_saving =
-            self.core.cx.snapshot.iter().chain(self.core.state.snapshots.pending_snapshot());
-        latest_and_saving.map(|snapshot| &snapshot.state).chain(self.core.state.transfers.outgoing_states())
+        let latest = self.core.cx.snapshot.iter();
+        let pending = self.core.state.snapshots.pending_snapshot();
+        let states_being_sent = self.core.state.transfers.outgoing_states();
+        latest.chain(pending).map(|snapshot| &snapshot.state).chain(states_being_sent)
     }
 }
 
 impl<S> Node<S> {
-    /// Returns a revision number, which grows with each change, and the access policy that the node has applied.
+    /// Returns the access policy that the node has applied, as `(revision, policy)`. The revision grows with each change.
     ///
     /// The node enforces the policy for requests. A transport needs it to close the connections of revoked certificates.
     /// An uncommitted change must close no connection, since the node may need that connection to learn that the change was lost.
@@ -235,7 +238,7 @@ impl<S> Node<S> {
         (self.core.cx.access.revision, self.core.cx.cluster_state.policy())
     }
 
-    /// From now on, a pause of the process restarts the wait before a bootstrap, as in a [`NodeMachine`](crate::node::NodeMachine).
+    /// Makes the node restart its wait before a bootstrap if the process was paused, as a [`NodeMachine`](crate::node::NodeMachine) does.
     pub(crate) fn enable_pause_detection(&mut self) {
         self.core.cx.formation.enable_pause_detection();
     }

@@ -2,11 +2,12 @@
 //!
 //! A command in the log must be applied, however long that takes and whether or not its caller still waits. Reads and a
 //! new leader wait behind it. So the leader appends only as many commands as its state machine applies
-//! in a fraction of an election timeout. The others wait here, in order, where they can still be rejected without effect.
+//! in a fraction of an election timeout. The others are *held* here, in order, where they can still be rejected without effect,
+//! until they are *released* to the log.
 //!
 //! The limit is a *window*, as in TCP. It starts small, doubles while commands wait, and never exceeds what the measured
-//! cost of a command allows. It also closes while this node, or a majority of the voters, is behind, and while a
-//! database has yet to measure its disk again.
+//! cost of a command allows. It also closes while the state machine of this node, or of a majority of the voters, is behind,
+//! and while the commands in flight could use up the disk space that a database has last measured.
 //!
 //! A command that has waited for 3 s is rejected as `Busy`. The client retries it, but not in the last 4 s (at most
 //! 40 %) of its timeout, so that the outcome stays known.
@@ -36,6 +37,8 @@ const INITIAL_WINDOW: usize = 64;
 const WINDOW_MIN: usize = 2;
 /// Fixed-point scale of a count of commands, so that a small count can decay.
 const COUNT_SCALE: u32 = 16;
+/// Each measurement first reduces `recent_time` and `recent_count` by one part in this many.
+const DECAY_DIVISOR: u32 = 4;
 
 /// The commands that wait until the window opens.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -47,7 +50,7 @@ pub(in crate::node) struct Throttle {
     released_disk_bytes: u64,
     /// Maximum number of commands in flight; `None` before the first measurement.
     window: Option<usize>,
-    /// Time that the state machine has recently spent on commands. It decays by a quarter with each measurement.
+    /// Time that the state machine has recently spent on commands. It [decays](DECAY_DIVISOR) with each measurement.
     recent_time: Duration,
     /// Number of those commands, in units of 1/[`COUNT_SCALE`]. It decays at the same rate.
     recent_count: u32,
@@ -61,7 +64,6 @@ struct HeldCommand {
 }
 
 impl Throttle {
-    /// Returns the number of held commands.
     pub(in crate::node) fn len(&self) -> usize {
         self.held_commands.len()
     }
@@ -84,12 +86,13 @@ impl Throttle {
 
     /// Adapts the window after the state machine has applied `command_count` commands in the time `elapsed`.
     pub(in crate::node) fn on_applied(&mut self, cx: &Context, command_count: u64, elapsed: Duration) {
+        // Ignore a measurement that is empty, or too large for the fixed-point count.
         let Ok(scaled_count) = u32::try_from(command_count * u64::from(COUNT_SCALE)) else { return };
         if scaled_count == 0 {
             return;
         }
-        self.recent_time = self.recent_time - self.recent_time / 4 + elapsed;
-        self.recent_count = self.recent_count - self.recent_count / 4 + scaled_count;
+        self.recent_time = self.recent_time - self.recent_time / DECAY_DIVISOR + elapsed;
+        self.recent_count = self.recent_count - self.recent_count / DECAY_DIVISOR + scaled_count;
         let window = self.window();
         // Grow towards twice the commands that are in flight or held, but at most double.
         let wanted_window = (self.in_flight_count() + self.held_commands.len()).saturating_mul(2);
@@ -104,6 +107,7 @@ impl Throttle {
     /// Returns the number of commands that the state machine applies in half of the shortest election timeout.
     fn window_max(&self, cx: &Context) -> usize {
         let budget_nanos = (cx.config.timing.election_timeout.start / 2).as_nanos();
+        // The measured time can be zero, which is no divisor.
         let command_nanos = self.average_command_time().as_nanos().max(1);
         usize::try_from(budget_nanos / command_nanos).unwrap_or(usize::MAX)
     }
@@ -139,7 +143,7 @@ impl Throttle {
 
     /// Returns whether the database has space for one more command or timer, after the commands in flight and `timer_count` timers.
     pub(in crate::node) fn has_space_after_timers(&self, cx: &Context, timer_count: u32) -> bool {
-        // A timer takes as much space as a command without bytes.
+        // A timer takes as much space as a command of length 0.
         let timer_disk_bytes = cx.database.command_cost(0);
         cx.database.has_space_after(self.released_disk_bytes + u64::from(timer_count) * timer_disk_bytes)
     }
@@ -161,14 +165,14 @@ impl Throttle {
         }
     }
 
-    /// Returns the next time at which a held command expires, or a voter's report that it is behind.
+    /// Returns the next time at which something expires: a held command, or a voter's report that its state machine is behind.
     pub(super) fn deadline(&self, cx: &Context) -> Option<Instant> {
         let oldest_expiry = self.held_commands.front().map(|command| command.held_since + WAIT_MAX);
         [oldest_expiry, cx.reports.first_throttling_expiry()].into_iter().flatten().min()
     }
 }
 
-/// Returns whether the state machines of a majority keep up with the log, so that the next leader need not be behind.
+/// Returns whether the state machines of a majority keep up with the log, so that a voter that is not behind can take over.
 fn majority_keeps_up(cx: &Context) -> bool {
     let Some(membership) = cx.membership() else { return true };
     // Without a database, no voter fetches its state. A voter is then behind only if it has reported so.

@@ -19,7 +19,8 @@ impl Core<'_> {
     pub(in crate::node) fn is_only_voter(config: &Config, durable: &Durable) -> bool {
         let Some(snapshot) = &durable.snapshot else {
             // A node without a cluster and without peers is going to bootstrap alone.
-            return durable.standing.is_bootstrapping() && config.peers.is_empty();
+            let formation_state = &durable.standing;
+            return formation_state.is_bootstrapping() && config.peers.is_empty();
         };
         let mut membership = snapshot.membership.clone();
         for entry in &durable.entries {
@@ -49,7 +50,7 @@ impl Core<'_> {
         Ok(())
     }
 
-    /// Message -> state transfer or snapshot transfers.
+    /// Passes a peer's message to the transfer of the database's state, or answers its request for a snapshot.
     pub(super) fn handle_state_message(&mut self, from: NodeId, message: StateMessage) {
         let Core { cx, state, .. } = self;
         match message {
@@ -70,13 +71,16 @@ impl Core<'_> {
             return;
         }
         if cx.applied < index {
-            // The member's database is ahead of this leader's applied index, so no snapshot can cover it yet.
-            return state.state_transfer.commit_if_stalled(cx, index);
+            // The member's database is ahead of this leader's applied index, so no snapshot can cover it yet. The leader may
+            // be unable to commit without that member, but entries that the member has applied are known to be committed.
+            state.state_transfer.commit_if_stalled(cx, index);
+            return;
         }
         let is_snapshot_recent_enough =
             cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at.index >= index);
         if !is_snapshot_recent_enough {
-            return self.force_snapshot();
+            self.force_snapshot();
+            return;
         }
         let is_sending = state.transfers.try_send_snapshot(cx, to);
         if !is_sending {
@@ -104,7 +108,7 @@ impl Core<'_> {
 
     /// Handles the result of a round of maintenance. `None` means that its job could not run.
     pub(super) fn handle_database_maintained(&mut self, round: Option<&Round>) {
-        // The round may change these two, which the node must then report to its leader.
+        // The node must report to its leader if the round changes whether it can lead, or the longest command that its disk accepts.
         let obstacle_before = self.leadership_obstacle();
         let command_limit_before = self.cx.database.resources.command_limit;
         if let Some(Round { resources, .. }) = round {
@@ -113,6 +117,7 @@ impl Core<'_> {
                 self.cx.emit_event(Event::ReaderDropped { reader: revoked_reader });
             }
         }
+        // The default report requests nothing.
         let report = round.map(|round| round.report.clone()).unwrap_or_default();
         // While a snapshot is being restored, the round may have checked the database against the previous one.
         let current_round = if self.is_replacing_state() { None } else { round };
@@ -122,14 +127,16 @@ impl Core<'_> {
             let stored_deadline = report.deadline.map(ClusterTime::at_or_after);
             self.cx.state_machine_deadline =
                 [self.cx.state_machine_deadline, stored_deadline].into_iter().flatten().min();
-            self.state.audits.record_row_bytes(&self.cx, report.size);
+            let row_bytes = report.size;
+            self.state.audits.record_row_bytes(&self.cx, row_bytes);
         }
         if self.leadership_obstacle() != obstacle_before
             || self.cx.database.resources.command_limit != command_limit_before
         {
             self.state.leadership.schedule_review_now(&self.cx);
         }
-        if report.wants_snapshot && self.state.snapshots.task.is_none() {
+        let is_snapshot_in_progress = self.state.snapshots.task.is_some();
+        if report.wants_snapshot && !is_snapshot_in_progress {
             self.force_snapshot();
         }
     }

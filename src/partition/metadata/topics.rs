@@ -1,7 +1,8 @@
 //! Changes of topics: create, delete, add partitions, configure, change the replication factor.
 //!
-//! An *assignment* lists the nodes of one new partition, the preferred leader first. [`TopicSpec::replicas`] is the
-//! replication factor.
+//! An *assignment* lists the nodes of one new partition, the preferred leader first. In a [`TopicSpec`], a [`FactorChange`] and
+//! a [`Refusal`], `replicas` is the replication factor. A change of settings names the *version* of the topic that its sender saw, so that a
+//! delayed duplicate has no effect. A [`Delta`] tells the rest of the node what has changed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use crate::partition::retention::Retention;
 
 /// Maximum length of a topic's name in bytes.
 const NAME_BYTES_MAX: usize = 249;
+const INITIAL_TOPIC_VERSION: u32 = 1;
 
 impl TopicSpec {
     /// Checks the name, by Kafka's rules, and the minimum ISR size.
@@ -54,7 +56,7 @@ impl Metadata {
         }
         self.check_assignments(spec.replicas, assignments)?;
         let topic_id = TopicId::new(index.value());
-        let topic = Topic { spec: spec.clone(), version: 1, partitions: Vec::new() };
+        let topic = Topic { spec: spec.clone(), version: INITIAL_TOPIC_VERSION, partitions: Vec::new() };
         self.state.topics.insert(topic_id, Arc::new(topic));
         self.state.names.insert(spec.name.clone(), topic_id);
         self.append_partitions(topic_id, assignments);
@@ -192,7 +194,7 @@ impl Metadata {
         })
     }
 
-    /// Checks that each assignment has `replication_factor` different nodes, and that enough of them are active.
+    /// Checks that each assignment has `replication_factor` different nodes, that none is draining, and that enough are active.
     fn check_assignments(&self, replication_factor: u16, assignments: &[Vec<NodeId>]) -> Result<(), Refusal> {
         if assignments.is_empty() {
             return Err(Refusal::NoPartitions);

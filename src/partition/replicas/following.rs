@@ -25,7 +25,7 @@ impl Replicas {
         if self.is_disk_busy(additional_bytes) {
             // The partition is processed again when the disk has completed a write, or has free space.
             self.postponed.insert(id);
-            // A full disk also counts as busy. But its fetch only asks for the leader's log start, so it is sent anyway.
+            // A full disk also counts as busy. The fetch then only asks for the leader's log start, so it is sent anyway.
             if !self.is_disk_full {
                 return;
             }
@@ -66,9 +66,9 @@ impl Replicas {
             }
             self.upstreams.schedule_check(now, sent_fetch.leader, retry_interval);
             // The timer is per leader, so this fetch may be too recent to count as lost.
-            let is_overdue = sent_fetch.sent_at + retry_interval / 2 <= now;
-            if is_overdue {
-                // `prepare_fetch` sends a new fetch when the touched partition is processed.
+            let is_presumed_lost = sent_fetch.sent_at + retry_interval / 2 <= now;
+            if is_presumed_lost {
+                // The partitions in `touched` are processed again, and `prepare_fetch` then sends a new fetch.
                 hosted.sent_fetch = None;
                 self.touched.insert(*id);
             }
@@ -76,10 +76,13 @@ impl Replicas {
     }
 
     /// Handles an `OutOfRange` response that carries the leader's [tombstones](super::tombstones), unless it is stale.
+    ///
+    /// Tombstones are the producer IDs and sequence numbers of deleted batches.
     pub(super) fn handle_out_of_range(&mut self, leader: NodeId, response: OutOfRangeResponse) {
         if self.next_fetch(response.partition) == Some((leader, response.fetch)) {
             self.handle_delivery(leader, response.to_delivery());
-            self.adopt_tombstones(response.partition, response.start, response.deleted);
+            let OutOfRangeResponse { partition, start: leader_log_start, deleted: tombstones, .. } = response;
+            self.adopt_tombstones(partition, leader_log_start, tombstones);
         }
     }
 
@@ -90,10 +93,11 @@ impl Replicas {
         // The response is matched against the replica's state, because `sent_fetch` is cleared while a retry is due.
         let mut awaited_fetch = self.next_fetch(id);
         if has_records && !self.is_disk_full {
-            // The leader pipelines records by predicting the next fetch. So they may arrive before the log is durable, and with
-            // an outdated high watermark and log start in `knows`. Neither makes the records invalid.
+            // The leader pipelines records by predicting the next fetch, so they may arrive before this replica's log is durable.
+            // `Replica::awaited_fetch` returns the next fetch even then.
             awaited_fetch = self.replica(id).and_then(Replica::awaited_fetch);
             if let Some((_leader, fetch)) = awaited_fetch {
+                // `knows` is the follower's high watermark and log start. The records are valid even if these were mispredicted.
                 response.fetch.knows = fetch.knows;
             }
         }
@@ -117,9 +121,9 @@ impl Replicas {
         let has_leader_refused = matches!(response.answer, Answer::Refused(_));
         let old_log_end = hosted.replica.log().end;
         let is_response_handled = hosted.replica.fetched(&response, batches);
-        let has_appended_no_records = has_records && hosted.replica.log().end == old_log_end;
+        let has_discarded_records = has_records && hosted.replica.log().end == old_log_end;
         // After progress, the next fetch is sent at once. Otherwise it waits for the retry interval or a metadata change.
-        if is_response_handled && !has_leader_refused && !has_appended_no_records {
+        if is_response_handled && !has_leader_refused && !has_discarded_records {
             hosted.sent_fetch = None;
         }
         self.apply_effects(id);

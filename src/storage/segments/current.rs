@@ -1,7 +1,8 @@
 //! The segments of an open log: the current one that receives new records, the full ones, and the one being emptied.
 //!
-//! Each segment but the first of a log begins with a *state record*, which holds the [`State`](super::format::State). Offsets
-//! in a segment count bytes from the beginning of its file.
+//! A *record* is the [unit of this write-ahead log](super::record). Each segment but the first of a log begins with a *state
+//! record*, which holds the store's [`State`](super::format::State). Offsets in a segment count bytes from the beginning of its
+//! file. A [gap](super::gap) is a file that stands in for a damaged segment.
 
 use std::collections::VecDeque;
 use std::io;
@@ -32,7 +33,7 @@ pub(super) struct CurrentSegment {
     pub(super) highest_index: u64,
 }
 
-/// Describes a segment, usually a full one.
+/// The size and contents of a segment, without its file handle.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct SegmentInfo {
     pub(super) number: u64,
@@ -72,7 +73,7 @@ impl CurrentSegment {
         let (mut file, temporary_name, length) = match &spare {
             Some(spare) => (folder.open(&spare.name)?, spare.name.as_str(), spare.length),
             None => {
-                // No file was preallocated, so the write waits for one.
+                // No file was preallocated, so the caller's write batch waits while one is created.
                 let file = create_zeroed(folder, CreationMode::Now, new_file_length)?;
                 (file, CreationMode::Now.temporary_name(), new_file_length)
             }
@@ -93,7 +94,7 @@ impl CurrentSegment {
         })
     }
 
-    /// Returns whether a crash has left this segment without its state record. Only the earlier segments have the state then.
+    /// Returns whether a crash has left this segment without its state record. The state must then be read from earlier segments.
     pub(super) fn lacks_state(&self) -> bool {
         let is_segment_empty = self.end == SEGMENT_HEADER_BYTES;
         let has_earlier_records = self.last_serial > 0;

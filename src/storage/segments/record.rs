@@ -134,9 +134,9 @@ impl SegmentHeader {
 
     /// Rebuilds the damaged header of a segment from its first record, if that is intact.
     ///
-    /// `segment` is the whole segment. The salt in it may be damaged, too. So this solves for a *mask*: the bits of the stored salt
-    /// that must flip for the first record's header to be valid. The resulting salt may differ from the original one, but has
-    /// the same effect on all checksums. The checksum of the record's body verifies it.
+    /// The salt that is stored in `segment` may be damaged, too. So this solves for a *mask*: the bits of the stored salt that must
+    /// flip for the first record's header to be valid. The resulting salt may differ from the original one, but has the same
+    /// effect on all checksums. The checksum of the record's body verifies the result.
     pub(super) fn rebuild(segment: &[u8], number: u64, owner_hash: u64) -> Option<SegmentHeader> {
         let record = segment.get(to_usize(SEGMENT_HEADER_BYTES)..)?;
         let first_record_header = RecordHeader::decode(record)?;
@@ -280,11 +280,11 @@ impl RecordHeader {
         bytes
     }
 
-    /// Returns whether a damaged header has one of the two checksums of this rebuilt one, which proves the rebuilt one right.
+    /// Returns whether `self`, a rebuilt header, agrees with `damaged_header` in one of the two checksums, which proves it correct.
     pub(super) fn shares_checksum_with(&self, damaged_header: &RecordHeader) -> bool {
-        // Both checksums extend the same CRC of the location: one by the body, and the other by the 8-byte length and then the
-        // first checksum. If the body has 8 bytes too, that CRC enters the header checksum twice and cancels out. The header of
-        // a stale record in a recycled file would then match.
+        // Both checksums extend the same CRC of the location: `checksum` by the body, and `header_checksum` by the 8-byte length
+        // and then `checksum`. If the body has 8 bytes too, the location enters `header_checksum` twice and cancels out. The header
+        // of a stale record in a recycled file would then match.
         let header_checksum_covers_location = self.body_length != size_of::<u64>();
         self.checksum == damaged_header.checksum
             || (self.header_checksum == damaged_header.header_checksum && header_checksum_covers_location)
@@ -312,7 +312,7 @@ struct Difference {
 }
 
 impl Difference {
-    /// Returns the position of the highest bit in `checksum_bits`, counted from the top.
+    /// Returns the position of the highest set bit in `checksum_bits`, counted from the top.
     fn pivot(&self) -> u32 {
         self.checksum_bits.leading_zeros()
     }

@@ -1,4 +1,4 @@
-//! Spare files for future segments: recycled files, and files that are preallocated.
+//! Spare files for future segments: preallocated files, and the recycled files of *released* segments, which the log no longer needs.
 //!
 //! Partition records can fill a disk, and even deleting them needs writes: the command that deletes a topic, the
 //! changes to its logs, and a snapshot. [`RESERVED_FILES_MAX`] files are therefore off limits to partition records. Other data can
@@ -26,7 +26,7 @@ pub(super) const IO_CHUNK_BYTES: usize = 256 * 1024;
 pub(super) const DISK_FULL_ADVICE: &str =
     "the disk is full: free some space, or restart the node and delete keys or topics";
 
-/// When a file of zeros is created.
+/// How a file of zeros is created.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum CreationMode {
     /// While a write batch waits for it. The file is synced once, at the end.
@@ -67,7 +67,7 @@ struct Pool {
 }
 
 impl Pool {
-    /// Returns whether the log has enough files until the next snapshot releases some.
+    /// Returns whether the pool has enough files to last until the next snapshot releases segments.
     fn is_full(&self) -> bool {
         let needed_count = self.segments_per_snapshot + RESERVED_FILES_MAX + POOL_SLACK_FILES;
         self.files.len() >= needed_count.max(POOL_CAPACITY_MIN)
@@ -87,7 +87,7 @@ impl Pool {
 }
 
 impl Spares {
-    /// Finds the spare files among `file_names`.
+    /// Creates the pool from the spare files among `file_names`, the listing of `folder`.
     pub(super) fn find(folder: &dyn DynFolder, file_names: &[String]) -> io::Result<Spares> {
         let mut pool = Pool::default();
         for name in file_names.iter().filter(|name| name.starts_with("spare-")) {
@@ -121,7 +121,7 @@ impl Spares {
 
     /// Creates a spare file of `length` zeros, and discards it if the pool is full by then.
     ///
-    /// `current_segment_number` is the number of the current segment, which becomes a part of the name.
+    /// `current_segment_number` becomes a part of the file's name.
     pub(super) fn create(
         &self,
         folder: &dyn DynFolder,
@@ -187,7 +187,7 @@ impl Preallocator {
         self.started_for_segment.is_none_or(|started_for| started_for < current_segment_number)
     }
 
-    /// Starts to create files of `length` bytes until there are more than `reserved_file_count`.
+    /// Starts a background job that creates files of `length` bytes, until there are more spares than `reserved_file_count`.
     pub(super) fn start(
         &mut self,
         spares: &Spares,
@@ -265,8 +265,8 @@ fn write_zeros(folder: &dyn DynFolder, mode: CreationMode, length: u64) -> io::R
         file.write(written_bytes, &ZEROS[..write_length])?;
         written_bytes += to_u64(write_length);
         unsynced_bytes += write_length;
-        let has_filled_chunk = mode == CreationMode::InAdvance && unsynced_bytes >= IO_CHUNK_BYTES;
-        if written_bytes == length || has_filled_chunk {
+        let is_chunk_sync_due = mode == CreationMode::InAdvance && unsynced_bytes >= IO_CHUNK_BYTES;
+        if written_bytes == length || is_chunk_sync_due {
             file.sync()?;
             unsynced_bytes = 0;
         }
@@ -287,7 +287,7 @@ pub(super) fn segment_name(number: u64) -> String {
     format!("log-{number:016x}")
 }
 
-/// The empty prefix of the names of the files that are in use, as opposed to `damaged.<n>.` for quarantined ones.
+/// Name prefix of the files that are in use, which have none. Quarantined files have the prefix `damaged.<n>.`.
 pub(super) const LIVE_FILE_PREFIX: &str = "";
 
 /// Suffix that turns the name of a segment into that of its [gap](super::gap).

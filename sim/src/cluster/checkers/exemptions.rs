@@ -1,4 +1,4 @@
-//! (Ours) Everything that the simulator excuses or avoids, each with its reason.
+//! Everything that the simulator excuses or avoids, each with its reason.
 //!
 //! An *exemption* is a check that is skipped, a fault that is not injected, or a simulated operator who waits for a safe moment.
 //! Each can hide bugs, so each needs a variant of [`Exemption`] and a [`Justification`], which a test looks up in the manual.
@@ -20,7 +20,7 @@ use crate::kit::faults::FaultKind;
 pub enum Justification {
     /// The manual makes no promise for this case.
     Manual {
-        /// The page in `docs`: that of the guarantees, the limits or compatibility.
+        /// The path of the page in `docs`, without `.md`.
         page: &'static str,
         /// The words of that page that exclude the case.
         sentence: &'static str,
@@ -91,7 +91,9 @@ macro_rules! exemptions {
 // - A *founder* is an initial member, and a *founding record* is the marker on its disk that allows it to bootstrap a cluster.
 // - A *survivor* is the node with which a forced recovery continues. A *lineage* is a cluster ID with its recovery generation.
 // - A run *on trial* is in liveness mode, in which every call of every program must succeed.
-// - A *procedure* is a planned operation, such as a rolling upgrade.
+// - A *procedure* is a planned operation, such as a rolling upgrade. A *level* is a feature level.
+// - A *rule* is an invariant. Rules *end* when the checkers stop enforcing them, and *judged* means checked.
+// - A *wrong program* is the binary of another application. Other *programs* are simulated clients.
 // - The *turmoil world* runs the nodes with tokio and QUIC on the simulated network of the `turmoil` crate.
 exemptions! {
     RevertedDisk "a disk loses synced data unnoticed, and most rules end"
@@ -193,21 +195,20 @@ impl Exemption {
         };
         // Faults for which the world first provides all nodes, or a period without other faults.
         let needs_preparation = |kind: FaultKind| {
+            // `FaultKind` declares most operations on the whole cluster consecutively. An `Ailment` is a gray failure.
+            let is_cluster_operation = (Recovery..=FaultKind::Divergence).contains(&kind);
             kind.is_procedure()
+                || is_cluster_operation
                 || matches!(kind, WrongFounder | WrongDatabase | Ailment)
-                // `FaultKind` declares most operations on the whole cluster in this range.
-                || (Recovery..=FaultKind::Divergence).contains(&kind)
         };
         let wipes_initial_member = has_fault(|kind| matches!(kind, FounderEmptied | FounderDamaged));
         let is_turmoil = scenario.world == WorldKind::Turmoil;
-        // An interval or a time of zero turns its feature off.
-        let has_partitions = shape.beat_interval > 0;
-        let starts_on_earlier_release = shape.upgrade_at > 0;
+        let has_partitions = shape.has_partitions();
         // Each exemption, and whether it applies to this run.
         let candidates = [
             (Exemption::SteadyClocks, shape.lease_reads),
             (Exemption::WrongWallClock, has_fault(|kind| kind == WallClock)),
-            (Exemption::OldFeatureLevel, starts_on_earlier_release),
+            (Exemption::OldFeatureLevel, shape.has_upgrade()),
             (
                 Exemption::LostNodesStayAway,
                 has_fault(|kind| matches!(kind, Recovery | Restore)) && is_turmoil,
@@ -217,6 +218,7 @@ impl Exemption {
                 Exemption::PreparedOperation,
                 has_fault(needs_preparation) && shape.trial != Some(Trial::Graceful),
             ),
+            // `Decay` is bit rot in stored records.
             (Exemption::MinorityDamaged, has_fault(|kind| kind.destroys_durable_data() || kind == Decay)),
             (
                 Exemption::SparedDisk,

@@ -26,10 +26,10 @@ use crate::kit::faults::Effects;
 
 /// The host of the only initial member, in a run with a *founding record*: the permission to bootstrap that `init` writes.
 const INITIAL_MEMBER_HOST: u64 = 1;
-/// Distance between the keys of the processes of two consecutive hosts.
+/// Size of the range of [process keys](process_key) that each host has.
 const PROCESS_KEYS_PER_HOST: u64 = 10_000;
 
-/// Returns the key from which the seed of a process is derived. `process_number` is its number on the host.
+/// Returns the key from which the seed of a process is derived. `process_number` tells the processes of one host apart.
 pub(super) fn process_key(host: u64, process_number: u64) -> u64 {
     host * PROCESS_KEYS_PER_HOST + process_number
 }
@@ -39,6 +39,7 @@ pub(super) struct Roster {
     shape: Shape,
     /// The plan by which the hosts change their release of the application.
     app_upgrades: Upgrades,
+    /// Releases are numbered from 1, so this is also their count.
     latest_app_release: u16,
     /// The node of each host that has joined with a token.
     joined_nodes: SortedMap<u64, JoinedNode>,
@@ -48,7 +49,7 @@ pub(super) struct Roster {
     disabled_hosts: BTreeSet<u64>,
     /// Nodes that never start again, unless their hosts are in `returned_hosts`.
     retired_ids: BTreeSet<u64>,
-    /// Hosts whose retired nodes run again, beside the cluster that was recovered or restored without them.
+    /// Hosts whose lost nodes run again although they are retired, beside the cluster that was recovered or restored without them.
     returned_hosts: BTreeSet<u64>,
 }
 
@@ -109,7 +110,7 @@ impl Roster {
         !self.disabled_hosts.contains(&host) && !is_retired
     }
 
-    /// Lets the retired node of a host start again, until it is retired a second time.
+    /// Lets the lost node of a host start again, until it is retired a second time.
     pub(super) fn mark_returned(&mut self, host: u64) {
         self.returned_hosts.insert(host);
     }
@@ -192,7 +193,7 @@ impl Roster {
         }
     }
 
-    /// Returns the configuration of a process with this feature level.
+    /// Returns the configuration of a process that supports the feature levels up to `feature_level_max`.
     pub(super) fn config(
         &self,
         host: u64,
@@ -202,7 +203,6 @@ impl Roster {
     ) -> Config {
         let shape = &self.shape;
         let id = self.id(host);
-        // The address that the node advertises.
         let advertised_address = names.advertised_by(host).name();
         let peers = match self.joined_nodes.get(&host) {
             Some(node) => node.peers.iter().filter(|peer| **peer != advertised_address).cloned().collect(),
@@ -223,7 +223,7 @@ impl Roster {
         }
     }
 
-    /// Returns the IDs of the nodes that must catch up in the end. The others never serve again under their IDs: they
+    /// Returns the IDs of the nodes that must catch up by the end of the run. The others never serve again under their IDs: they
     /// were removed or refused to start, or their disks were emptied or rolled back.
     pub(super) fn remaining_nodes(
         &self,
@@ -238,6 +238,7 @@ impl Roster {
             .chain(checkers.removed_nodes());
         // A joining node is lost, too, if it knows only lost peers.
         let lost_ids = checkers.with_stranded_joiners(&scenario.shape, lost_ids.collect());
+        // The spare host counts only if a node has joined on it.
         let hosts = (1..=self.shape.nodes).chain(self.joined_nodes.keys().copied());
         hosts.map(|host| self.id(host)).filter(|id| !lost_ids.contains(id)).collect()
     }

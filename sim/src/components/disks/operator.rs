@@ -25,20 +25,23 @@ use crate::cluster::workload::admin;
 use crate::components::driver::Driver as _;
 use crate::kit::runtime::choice::{below, pick};
 
+/// Number of faults and operator commands in a run.
 const STEP_COUNT: u32 = 8;
 /// Time within which the cluster must settle after the faults.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time for which nothing may move in a settled cluster.
 const STABLE_PERIOD: Duration = Duration::from_secs(10);
-/// Time after which the controller knows of a record, and a node of the space that it occupies.
+/// Time after which the controller knows of a record, and each node has measured the space that the record occupies.
 const PROPAGATION_DELAY: Duration = Duration::from_millis(2500);
 /// Number of segments that a disk needs besides its records: for its reserved space, the active and the next segment,
 /// deleted data and the Raft log.
 const OVERHEAD_SEGMENTS: u64 = 10;
+/// Number of records that [`fill_topic`] writes to each partition.
 const RECORDS_PER_FILL: u32 = 16;
 /// The byte that the value of each record repeats.
 const FILLER_BYTE: u8 = 7;
 
+/// Runs the whole scenario: forms the cluster, takes the random steps, and lets the cluster settle.
 pub(super) fn operate(cluster: &mut Cluster) {
     start_all(cluster);
     // The cluster has formed once it has also raised its feature level to the highest one.
@@ -49,6 +52,7 @@ pub(super) fn operate(cluster: &mut Cluster) {
     create_topic(cluster);
     for _ in 0..STEP_COUNT {
         let node = random_node(cluster);
+        // Filling a topic and restarting the nodes are twice as likely as each other step.
         match cluster.rng.below(12) {
             0 => create_topic(cluster),
             1 => imitate_restore(cluster),
@@ -61,6 +65,7 @@ pub(super) fn operate(cluster: &mut Cluster) {
             10 => cut_link_to(cluster, node),
             _ => rebalance_or_delete(cluster),
         }
+        // The longest delay lets the controller replace the replicas on stopped nodes.
         let delay = *pick(&mut cluster.rng, &[Duration::ZERO, Duration::from_secs(1), REPLACE_AFTER * 2]);
         cluster.run_for(delay);
     }
@@ -102,7 +107,7 @@ fn random_topic(cluster: &mut Cluster) -> Option<TopicId> {
     topics.get(position).copied()
 }
 
-/// Sends a request to the Raft leader, if there is one, and ignores the reply.
+/// Sends a request to one of the nodes that act as Raft leaders, if there is any, and ignores the reply.
 fn send_to_leader(cluster: &mut Cluster, request: Request) {
     if let Some(leader) = cluster.processes.leaders().pop() {
         cluster.print_event(format_args!("{request:?}"));
@@ -174,8 +179,8 @@ fn change_replication_factor(cluster: &mut Cluster) {
     let Some(topic) = random_topic(cluster) else { return };
     let version = cluster.metadata().topic(topic).expect("the topic exists").version;
     let replication_factor = *pick(&mut cluster.rng, &[1, 2, 3, 4, 5]);
-    // While no partition has too many replicas, the controller has not chosen which to drop. When it does, it must not keep
-    // the nodes that are down now.
+    // If no partition has surplus replicas yet, the controller has still to choose which replicas to drop. The checker then
+    // expects it not to keep those on the nodes that are down now.
     if !cluster.metadata().topics().any(|(_, topic)| has_surplus_replicas(topic)) {
         let mut down_nodes = cluster.node_ids();
         down_nodes.retain(|node| !cluster.processes.running.contains_key(node));
@@ -254,6 +259,7 @@ fn write_record(cluster: &mut Cluster, partition: PartitionId, value_bytes: u64)
         Produce { acks: Acks::All, timeout: Duration::from_millis(1500), count: 1, stamp: None, records };
     let reply = cluster
         .call_node(leader, Request::Ask { partition, epoch: None, ask: PartitionRequest::Produce(produce) });
+    // `Told` is the reply to `Ask`.
     let Some(Reply::Told(result)) = reply else { return false };
     if let Ok(Answer::Produced { first: Some(record_offset) }) = result {
         cluster.checker.acknowledged_end_offsets.insert(partition, record_offset.next());
@@ -283,11 +289,11 @@ fn settle(cluster: &mut Cluster) {
     while cluster.processes.now < stable_since + STABLE_PERIOD {
         let moves_before = cluster.checker.move_count;
         cluster.run_for(Duration::from_secs(1));
-        let mut remaining_work = describe_unfinished_work(cluster);
-        if remaining_work.is_none() && cluster.checker.move_count != moves_before {
-            remaining_work = Some("replicas keep moving".to_owned());
+        let mut unfinished_work = describe_unfinished_work(cluster);
+        if unfinished_work.is_none() && cluster.checker.move_count != moves_before {
+            unfinished_work = Some("replicas keep moving".to_owned());
         }
-        if let Some(work) = remaining_work {
+        if let Some(work) = unfinished_work {
             assert!(cluster.processes.now < deadline, "the cluster has not settled: {work}");
             stable_since = cluster.processes.now;
         }

@@ -1,4 +1,6 @@
 //! Implements [`StateMachine`] for [`Stored`], and imports the state of an in-memory state machine.
+//!
+//! The [parent module](super) defines *call*, *journal*, *revision* and *head*.
 
 use core::any::Any;
 use core::sync::atomic::Ordering;
@@ -28,7 +30,7 @@ pub(super) const NOT_FORWARDED_MESSAGE: &str =
 
 impl StateMachine for Stored {
     fn stored(&self) -> Option<&Stored> {
-        // A node calls this at its start, which shows that every wrapper forwards it.
+        // A node calls this method at its start. If the call arrives here, every state machine that wraps this one forwards it.
         self.is_registered_with_node.store(true, Ordering::Relaxed);
         Some(self)
     }
@@ -79,6 +81,7 @@ impl StateMachine for Stored {
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
+        // If the database has failed, the query runs at once, and reports the error.
         let must_wait = self
             .handle
             .run_guarded(|engine| Ok(engine.is_at_head() && engine.database()?.waits(query)?))
@@ -106,7 +109,7 @@ impl StateMachine for Stored {
         [SNAPSHOT_MAGIC.as_slice(), &encoded_revision].concat().into()
     }
 
-    /// Claims a large state, so that nodes compare the rows on another thread instead of hashing the snapshot.
+    /// Always reports the state as large, so that nodes compare the rows on another thread instead of hashing the snapshot.
     fn is_larger_than(&self, _limit_bytes: usize) -> Option<bool> {
         Some(true)
     }
@@ -122,7 +125,7 @@ impl StateMachine for Stored {
         let mut engine = self.handle.lock();
         match revision_in_snapshot(snapshot) {
             Some(revision) => engine.move_to_snapshot(revision, version),
-            // The snapshot is of a state in memory.
+            // The snapshot holds no revision, so an in-memory state machine has written it.
             None => engine.use_importer()?.restore(version, snapshot)?,
         }
         Ok(())
@@ -159,12 +162,12 @@ impl Stored {
         Ok(stored)
     }
 
-    /// Makes a call for a method that cannot return an error. The engine stores the error, where the node finds it later.
+    /// Executes a call for a method that cannot return an error. The engine stores any error, and the node finds it there later.
     fn notify(&self, context: &Context, kind: CallKind) {
         let _ = self.execute(context, kind);
     }
 
-    /// Makes a call on the database, or answers it from the journal.
+    /// Executes a call on the database, or answers it from the journal if the database already contains it.
     fn execute(&self, context: &Context, kind: CallKind) -> Result<Bytes, CallError> {
         self.handle.run_guarded(|engine| engine.execute_or_replay(Call::new(context, kind)))
     }
@@ -223,7 +226,7 @@ impl<D: Database, M: StateMachine + Send> Importer for TypedImporter<D, M> {
     }
 }
 
-/// Makes a call, and returns its answer. Only a command has one.
+/// Executes a call, and returns its answer, which is empty unless the call is a command.
 fn execute_in_memory(call: &Call, machine: &mut dyn StateMachine) -> DatabaseResult<Bytes> {
     let context = call.context();
     match &call.kind {

@@ -1,9 +1,14 @@
 //! The receiving side of a [transfer](super::messages).
 //!
-//! Calls go straight into the database, which stays whole. A copy of the whole state goes into the [spool](super::spool),
-//! a file beside the database, if there is an old state to keep and space for both. Otherwise, copied rows replace the
-//! old rows in place, and a copied file is spooled after the database has been emptied. If the space would not suffice
-//! even then, the transfer pauses and the old state stays.
+//! The source sends either the *calls* that this node has missed (commands and other events), or a *copy* of the whole state.
+//!
+//! Calls go straight into the database, which stays consistent. A copy goes into the [spool](super::spool), a file beside
+//! the database, if there is an old state to keep and space for both. Otherwise, copied rows replace the old rows in place,
+//! and a copied file is spooled after the database has been emptied. If the space would not suffice even then, the transfer
+//! pauses and the old state stays.
+//!
+//! The transfer must reach `position.revision()`, the revision of the node's Raft snapshot. The *anchor* records durably that
+//! the rows belong to the history of that snapshot.
 //!
 //! The `receive_*` functions return whether the transfer has made progress. In all functions, a `source` of `None` is a
 //! backup.
@@ -30,7 +35,7 @@ const BACKOFF_TICKS_MAX: u32 = 32;
 const NOTHING_FREED: u64 = 0;
 
 impl Engine {
-    /// Returns the request for the next chunk.
+    /// Returns the request for the next chunk. `gap` is the reason why the node cannot use its database.
     pub(super) fn next_request(&self, gap: Option<StateGap>, feature_level: u16) -> Bytes {
         let mut needed_call_count = self.position.revision().call_count;
         let receiver_state = if self.incoming.backoff_ticks_left > 0 {
@@ -39,7 +44,8 @@ impl Engine {
             ReceiverState::Rows(estimate.revision, estimate.after_key.clone())
         } else if let Some(spool) = &self.incoming.spool {
             if spool.is_complete() {
-                // Asking for no further calls lets the source release its view, and keep the calls for later.
+                // Until the spool is installed, ask for no calls beyond it. The source can then release its view of the
+                // database, and keep the calls for later.
                 needed_call_count = spool.revision.call_count;
             }
             receiver_state_of_spool(spool)
@@ -47,7 +53,8 @@ impl Engine {
             self.receiver_state_of_database(gap)
         };
         let copy_method = self.settings.copy_method;
-        // Sources below that feature level may not know the request format that names the method. A file always needs it.
+        // Sources below the feature level `COPY_METHODS` may not know the request format that names the method.
+        // A copy of the file always needs that format.
         let can_send_method = copy_method == CopyMethod::File || feature_level >= COPY_METHODS;
         let method = can_send_method.then_some(copy_method);
         Request {
@@ -74,7 +81,7 @@ impl Engine {
         }
     }
 
-    /// Stores a message from the source. Returns whether it has brought the transfer forward.
+    /// Stores a fragment of a chunk, and handles the chunk once it is complete. Returns whether the transfer has made progress.
     pub(super) fn receive(&mut self, source: NodeId, message: &[u8]) -> DatabaseResult<bool> {
         let Some(Fragment { checksum, offset, bytes }) = decode_checksummed(message) else {
             return Ok(false);
@@ -231,6 +238,7 @@ impl Engine {
         let mut measured_bytes = previous_scan.bytes;
         let mut after_key = None;
         // An unreadable row only ends the measurement, because the copy is about to replace it.
+        // The visitor returns whether to continue with the next row.
         let _ = catch_failure(|| {
             self.committed_view()?.rows_as(version, previous_scan.after_key.as_deref(), &mut |key, value| {
                 measured_bytes += len_u64(key) + len_u64(value);
@@ -256,7 +264,7 @@ impl Engine {
         // The pages of a B-tree can be half empty, so the growth counts twice.
         let growth_bytes = new_rows_bytes.saturating_sub(old_rows_bytes);
         let needed_bytes = new_rows_bytes + growth_bytes;
-        // `clean_up` measures the reusable bytes only while space is short, but a large copy can need them on any disk.
+        // Maintenance measures the reusable bytes only while space is short, but a large copy can need them on any disk.
         let lacks_space_without_reuse =
             self.space.shortfall(needed_bytes, old_rows_bytes + self.header.journal_bytes).is_some();
         let is_reusable_space_measured = self.space.reusable_bytes > 0;
@@ -317,7 +325,8 @@ impl Engine {
     /// Adds a chunk of the database's file to the spool, if it begins a copy or continues the present one.
     pub(super) fn receive_file(&mut self, source: Option<NodeId>, chunk: &FileChunk) -> DatabaseResult<bool> {
         let content = SpoolContent::File(chunk.file);
-        if chunk.offset == 0 {
+        let is_first_chunk = chunk.offset == 0;
+        if is_first_chunk {
             self.discard_spool()?;
             if self.space.shortfall(chunk.file.length, NOTHING_FREED).is_some() {
                 // A restore never deletes the old file to make space: the database may yet refuse the backup, and no node
@@ -471,10 +480,10 @@ impl Engine {
             self.incoming.spool = Some(spool);
             return Ok(());
         }
-        if spool.completed_for_snapshot == Some(self.position.revision())
-            && spool.revision == self.header.head
-        {
-            // The process ended right after it had installed the file.
+        let is_installed = spool.completed_for_snapshot == Some(self.position.revision())
+            && spool.revision == self.header.head;
+        if is_installed {
+            // The earlier process ended right after it had installed the file.
             self.recorded_version = Some(spool.version);
             self.write_anchor()?;
         }

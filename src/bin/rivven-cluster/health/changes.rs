@@ -1,4 +1,6 @@
 //! Finds the events of `health --watch` by comparing each survey with the one before it.
+//!
+//! A [`Survey`] is one poll of the cluster's health, and a [`Finding`] is a problem that it shows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +21,7 @@ pub struct ChangeTracker {
     /// The text that says which node leads. `None` until a member has answered.
     leadership: Option<String>,
     members: BTreeMap<NodeId, MemberSummary>,
-    /// `None` before the first survey.
+    /// The findings that have not ended yet. `None` before the first survey.
     finding_keys: Option<BTreeSet<FindingKey>>,
 }
 
@@ -51,7 +53,7 @@ impl ChangeTracker {
             self.compare_members(health, &mut events);
             let current_leadership = describe_leadership(health);
             match &self.leadership {
-                // The first answer only sets the baseline.
+                // The first answer only sets the baseline, so its members are not reported as new.
                 None => events.clear(),
                 Some(previous_leadership) if *previous_leadership != current_leadership => {
                     events.push(current_leadership.clone())

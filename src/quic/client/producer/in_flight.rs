@@ -24,7 +24,7 @@ pub(super) struct InFlightBatch {
     callers: VecDeque<Caller>,
     /// Number of expired records that are still in the batch. They precede those of `callers`.
     expired_record_count: u64,
-    /// The round in which the batch was sent, if any. It completes when all of its batches have dropped it.
+    /// A guard for the *round*, the batches that were sent together with this one. The round completes when all guards are dropped.
     _round: Option<Arc<Round>>,
 }
 
@@ -49,7 +49,7 @@ impl InFlightBatch {
         self.callers.front().map(|caller| caller.deadline)
     }
 
-    /// Reports a result for the records whose deadlines have passed, and removes them if no leader can have written the batch.
+    /// Notifies the callers whose deadlines have passed. Their records stay in the batch if a leader may have written it.
     ///
     /// Returns whether the batch still has records.
     pub(super) fn expire_records(&mut self, target: &TargetPartition) -> bool {
@@ -59,7 +59,7 @@ impl InFlightBatch {
             return true;
         }
         let kept_count = self.callers.len() - newly_expired_count;
-        // If no leader can have written the batch, this removes the expired records, and returns the reason for the delay.
+        // `Some` if no leader can have written the batch. The request has then dropped the expired records.
         let delay_reason = self.request.trim_if_unwritten(target, kept_count);
         let is_trimmed = delay_reason.is_some();
         let batch_result = match (delay_reason, self.request.outcome()) {
@@ -78,7 +78,7 @@ impl InFlightBatch {
         }
     }
 
-    /// Reports the result to the remaining callers, and returns it. The request must have ended.
+    /// Notifies the remaining callers, and returns the result of the request, which must have ended.
     pub(super) fn report_to_callers(self) -> Result<Answer, Unanswered> {
         let outcome = self.request.into_outcome();
         let batch_result = first_record_result(&outcome);
@@ -90,7 +90,7 @@ impl InFlightBatch {
     }
 }
 
-/// Returns the result for the first record of a batch.
+/// Returns the result for the first record of a batch. Those of the other records differ only in their offsets.
 fn first_record_result(outcome: &RequestOutcome) -> Result<Written, ProduceFailure> {
     match (&outcome.route, outcome.result.clone()) {
         (Some(route), Ok(Answer::Produced { first: first_offset })) => {

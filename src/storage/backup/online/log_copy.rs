@@ -1,6 +1,6 @@
 //! Copies the log of one partition, up to the log end offset that its leader has when the copy begins.
 //!
-//! The log may end with records that only the leader has acknowledged, so the copy waits until they are committed. Each request
+//! The log may end with records that only the leader has written, so the copy waits until they are committed. Each request
 //! names the leader epoch. In a new epoch, the copy continues only if its last batch is still in the log, since an unclean election
 //! can truncate the log. It also starts over if retention deletes records that it has yet to copy, because a log cannot have a gap.
 //!
@@ -20,7 +20,7 @@ use crate::base::time::{Instant, WallSeconds};
 use crate::client::ClientError;
 use crate::node::Rejection;
 use crate::node::{Reply, Request};
-use crate::partition::log::What;
+use crate::partition::log::What as LogOperation;
 use crate::partition::records::{self, RecordsError};
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::io::{
@@ -67,7 +67,7 @@ pub(crate) struct StepResult {
     /// The copy after the step.
     pub(super) copy: LogCopy,
     /// The operations that the step adds to the partition's log in the backup.
-    pub(super) changes: Result<Vec<What>, CopyError>,
+    pub(super) changes: Result<Vec<LogOperation>, CopyError>,
 }
 
 /// The result of a read.
@@ -76,7 +76,7 @@ enum ReadOutcome {
     Batches(Vec<Batch>),
     /// The offset is not in the log.
     OutOfRange,
-    /// No replica that has answered can read the batch.
+    /// The batch is damaged on each replica that has it.
     Damaged,
 }
 
@@ -128,7 +128,7 @@ impl LogCopy {
         StepResult { copy: self, changes }
     }
 
-    async fn step(&mut self, reader: &ReplicaReader<'_>) -> Result<Vec<What>, CopyError> {
+    async fn step(&mut self, reader: &ReplicaReader<'_>) -> Result<Vec<LogOperation>, CopyError> {
         self.step_count += 1;
         let remaining = match &self.remaining {
             Some(remaining) if self.verified_epoch == Some(reader.replicas.epoch) => remaining.clone(),
@@ -147,7 +147,8 @@ impl LogCopy {
             }
         };
         batches.retain(|batch| batch.first < remaining.end);
-        let first_offset = batches.first().ok_or(CopyError::UnexpectedOffsets)?.first;
+        let first_batch = batches.first().ok_or(CopyError::UnexpectedOffsets)?;
+        let first_offset = first_batch.first;
         let last_batch = batches.last().ok_or(CopyError::UnexpectedOffsets)?;
         // Only the first batch of a log may begin before the requested offset, because it may be partly trimmed.
         let begins_early = first_offset < remaining.start;
@@ -162,21 +163,24 @@ impl LogCopy {
         self.remaining = Some(copied_end..remaining.end);
         self.last_batch_epoch = Some(last_batch.epoch);
         self.latest_batch_time = self.latest_batch_time.max(last_batch.time);
-        // The three further changes are the restart, the trim and the high watermark.
+        // Besides the appends, there can be a `Restart`, a `Trim` and a `Committed`.
         let mut changes = Vec::with_capacity(batches.len() + 3);
         if begins_early {
-            changes.push(What::Restart(first_offset));
+            changes.push(LogOperation::Restart(first_offset));
         }
-        changes.extend(batches.into_iter().map(What::Append));
+        changes.extend(batches.into_iter().map(LogOperation::Append));
         if begins_early {
-            changes.push(What::Trim(remaining.start));
+            changes.push(LogOperation::Trim(remaining.start));
         }
-        changes.push(What::Committed(copied_end));
+        changes.push(LogOperation::Committed(copied_end));
         Ok(changes)
     }
 
     /// Sets the offsets that remain to be copied. The copy starts over unless the leader's log still has its last batch.
-    async fn align_with_leader(&mut self, reader: &ReplicaReader<'_>) -> Result<Vec<What>, CopyError> {
+    async fn align_with_leader(
+        &mut self,
+        reader: &ReplicaReader<'_>,
+    ) -> Result<Vec<LogOperation>, CopyError> {
         let leader_offsets = match reader.leader_offsets().await? {
             Some(leader_offsets) => leader_offsets,
             None => reader.log_start().await?..UNKNOWN_END,
@@ -194,7 +198,7 @@ impl LogCopy {
         }
         self.last_batch_epoch = None;
         self.damaged_ranges = Vec::new();
-        Ok(vec![What::Restart(leader_offsets.start)])
+        Ok(vec![LogOperation::Restart(leader_offsets.start)])
     }
 
     /// Returns the offset after the last copied batch, if the leader's log still has that batch.
@@ -359,7 +363,7 @@ impl ReplicaReader<'_> {
 
 /// The reason why a step of a copy has failed. The copy may be retried.
 ///
-/// The message ends that of a [`Gap`](crate::storage::backup::Gap), so "they" are the missing records.
+/// Each message is appended to the message of a [`Gap`](crate::storage::backup::Gap), so "they" are the missing records.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CopyError {
     #[error("the leader does not have the records")]
@@ -398,7 +402,7 @@ mod tests {
     const PARTITION: PartitionId = PartitionId { topic: TopicId::new(1), number: 0 };
 
     /// Runs one step against a leader without followers.
-    async fn step(copy: &mut LogCopy, epoch: u64, answers: &[Told]) -> Result<Vec<What>, CopyError> {
+    async fn step(copy: &mut LogCopy, epoch: u64, answers: &[Told]) -> Result<Vec<LogOperation>, CopyError> {
         let client = script::Cluster::default().answers(answers.to_vec()).client();
         tokio::time::advance(REPAIR_WAIT).await;
         let epoch = LeaderEpoch::new(epoch);
@@ -422,7 +426,7 @@ mod tests {
         for answers in [vec![offsets(0, 2)], vec![offsets(0, 9), consumed(&[other])]] {
             let mut copy = begun(0, 9).await;
             step(&mut copy, 3, &[consumed(&[batch(0, 4)])]).await.unwrap();
-            assert_eq!(step(&mut copy, 4, &answers).await.unwrap(), [What::Restart(Offset::new(0))]);
+            assert_eq!(step(&mut copy, 4, &answers).await.unwrap(), [LogOperation::Restart(Offset::new(0))]);
         }
     }
 
@@ -434,14 +438,18 @@ mod tests {
             step(&mut copy, 3, &[consumed(&[batch(9, 1)])]).await,
             Err(CopyError::UnexpectedOffsets)
         );
-        let trimmed =
-            [What::Restart(at(0)), What::Append(batch(0, 4)), What::Trim(at(2)), What::Committed(at(4))];
+        let trimmed = [
+            LogOperation::Restart(at(0)),
+            LogOperation::Append(batch(0, 4)),
+            LogOperation::Trim(at(2)),
+            LogOperation::Committed(at(4)),
+        ];
         assert_eq!(step(&mut copy, 3, &[consumed(&[batch(0, 4)])]).await.unwrap(), trimmed);
         assert_matches!(
             step(&mut copy, 3, &[consumed(&[batch(3, 4)])]).await,
             Err(CopyError::RepairedAfterSkip)
         );
-        assert_eq!(step(&mut copy, 3, &[offsets(2, 9)]).await.unwrap(), [What::Restart(at(2))]);
+        assert_eq!(step(&mut copy, 3, &[offsets(2, 9)]).await.unwrap(), [LogOperation::Restart(at(2))]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -466,7 +474,7 @@ mod tests {
         let intact = batch(DAMAGE_PROBES_MAX, 1);
         let answers: Vec<Told> = (0..DAMAGE_PROBES_MAX).map(|_| damaged()).collect();
         let changes = step(&mut copy, 3, &answers).await.unwrap();
-        let What::Append(lost) = &changes[0] else { panic!("{changes:?}") };
+        let LogOperation::Append(lost) = &changes[0] else { panic!("{changes:?}") };
         assert_eq!(lost.end(), intact.first);
         assert!(lost.epoch <= intact.epoch, "{lost:?}");
     }
