@@ -61,12 +61,12 @@ impl Raft {
         }
         let mut next_indexes = Vec::new();
         for node in self.membership().members() {
-            let Some(progress) = self.raw.raft.prs().get(node.value()) else { continue };
-            let next_index = match progress.state {
-                ProgressState::Probe => progress.next_idx,
+            let Some(raw_progress) = self.raw.raft.prs().get(node.value()) else { continue };
+            let next_index = match raw_progress.state {
+                ProgressState::Probe => raw_progress.next_idx,
                 // `next_idx` is already past the entries in flight, which the member may need again.
-                ProgressState::Replicate => progress.matched + 1,
-                ProgressState::Snapshot => progress.pending_snapshot + 1,
+                ProgressState::Replicate => raw_progress.matched + 1,
+                ProgressState::Snapshot => raw_progress.pending_snapshot + 1,
             };
             next_indexes.push((node, LogIndex::new(next_index)));
         }

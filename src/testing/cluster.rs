@@ -417,7 +417,7 @@ impl TestCluster {
             .connected_processes()
             .filter_map(|(_, process)| process.watched.members.borrow().clone())
             .collect();
-        !memberships.is_empty() && memberships.iter().all(|members| members.is_quorum(&connected_ids))
+        !memberships.is_empty() && memberships.iter().all(|membership| membership.is_quorum(&connected_ids))
     }
 
     /// Returns a leader that has committed an entry in its term, and that all connected members follow.
@@ -429,19 +429,19 @@ impl TestCluster {
 
     fn is_agreed_leader(&self, id: NodeId, process: &Process) -> bool {
         let leadership = *process.watched.leadership.borrow();
-        let Some(members) = process.watched.members.borrow().clone() else { return false };
+        let Some(membership) = process.watched.members.borrow().clone() else { return false };
         let mut connected_ids = BTreeSet::new();
-        let mut do_all_follow = true;
+        let mut is_followed_by_all = true;
         for (peer_id, peer) in self.connected_processes() {
             let has_joined = peer.watched.members.borrow().is_some();
-            if members.contains(peer_id) && has_joined {
+            if membership.contains(peer_id) && has_joined {
                 connected_ids.insert(peer_id);
-                do_all_follow &= peer.watched.leadership.borrow().leader == Some(id);
+                is_followed_by_all &= peer.watched.leadership.borrow().leader == Some(id);
             }
         }
         // A leader has a fencing token once it has committed an entry in its term.
         let has_committed_in_term = leadership.fencing_token().is_some();
-        has_committed_in_term && members.is_quorum(&connected_ids) && do_all_follow
+        has_committed_in_term && membership.is_quorum(&connected_ids) && is_followed_by_all
     }
 
     /// Returns the nodes that run and are not isolated.

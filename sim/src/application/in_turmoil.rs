@@ -99,16 +99,19 @@ impl TurmoilCluster {
         assert!(!names.is_empty(), "a cluster needs a host");
         let root_seed = Seed::new(seed);
         // The parameters of the run, such as the store and the latencies of the disks.
-        let shape = default_shape(to_u64(names.len()));
+        let run_parameters = default_shape(to_u64(names.len()));
         let mut members = Vec::new();
         for name in &names {
             match format!("{name}:{PORT}").parse() {
-                Ok(address) => members.push(Member { address, hardware: Hardware::new(shape.store) }),
+                Ok(address) => {
+                    members.push(Member { address, hardware: Hardware::new(run_parameters.store) })
+                }
                 Err(error) => panic!("{name:?} cannot name a host: {error}"),
             }
         }
-        let checkers = Checkers::of_unknown_workload(&shape);
-        let site = Site::new(root_seed, shape, checkers, Arc::new(Mutex::new(Trace::off())), ip_address);
+        let checkers = Checkers::of_unknown_workload(&run_parameters);
+        let site =
+            Site::new(root_seed, run_parameters, checkers, Arc::new(Mutex::new(Trace::off())), ip_address);
         let shared =
             Shared { network: Network::new(seed, names), site, members, socket_count: AtomicU64::new(0) };
         TurmoilCluster { shared: Arc::new(shared), config_hooks: Vec::new() }
@@ -170,12 +173,12 @@ impl TurmoilCluster {
         }
         // Bind the port first. That fails while an earlier node still runs, so two nodes never share the disk.
         let environment = self.shared.open_environment(host, PORT).map_err(EndpointError::from)?;
-        let seed = environment.entropy;
+        let node_seed = environment.entropy;
         // The end of the earlier process counts as a power loss, which discards all unsynced writes.
-        hardware.cut(CrashMode::Lost, seed.stream("power loss", 0));
+        hardware.cut(CrashMode::Lost, node_seed.stream("power loss", 0));
         // The arguments are the IDs of the host and of its node, which are equal.
         let durable_state = site.open_disk(id, id, hardware).map_err(LaunchError::Storage)?;
-        let storage = site.disk(id, hardware, &config, seed);
+        let storage = site.disk(id, hardware, &config, node_seed);
         // `seams` is the environment of the node's main QUIC endpoint.
         let parts = Parts {
             seams: environment,

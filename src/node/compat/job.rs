@@ -76,29 +76,29 @@ pub(in crate::node) fn encode(result: JobResult, node: NodeId) -> Input {
 
 /// Reverses [`encode`], given the job ID and the request of its input.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no other request is the result of a job")]
-pub(super) fn decode(job: JobId, request: &Request) -> Option<JobResult> {
-    let frozen_query = |outcome| Some(JobResult::FrozenQuery { job, outcome });
+pub(super) fn decode(job_id: JobId, request: &Request) -> Option<JobResult> {
+    let frozen_query = |outcome| Some(JobResult::FrozenQuery { job: job_id, outcome });
     match request {
         Request::Query { query: answer } => frozen_query(FrozenOutcome::Answer(answer.clone())),
         Request::Propose(Proposal::Command(message)) => {
             frozen_query(FrozenOutcome::Panicked(decode_text(message)))
         }
-        Request::QueryStale { query } => decode_envelope(job, query),
+        Request::QueryStale { query } => decode_envelope(job_id, query),
         _ => None,
     }
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "no other value is the result of a job")]
-fn decode_envelope(job: JobId, bytes: &Bytes) -> Option<JobResult> {
+fn decode_envelope(job_id: JobId, bytes: &Bytes) -> Option<JobResult> {
     if let Some(metadata) = envelope::decode_verbatim(bytes) {
         // Empty bytes mean that the job could not run.
         let metadata = if metadata.is_empty() { None } else { Some(metadata) };
-        return Some(JobResult::MetadataEncoded { job, metadata });
+        return Some(JobResult::MetadataEncoded { job: job_id, metadata });
     }
     if let Some((tagged, data)) = Tagged::decode_with_data(bytes) {
         return Some(match tagged {
             Tagged::NoAnswer => {
-                JobResult::FrozenQuery { job, outcome: FrozenOutcome::Failed(decode_text(&data)) }
+                JobResult::FrozenQuery { job: job_id, outcome: FrozenOutcome::Failed(decode_text(&data)) }
             }
             Tagged::DatabaseMaintained(None) => JobResult::DatabaseMaintained(None),
             Tagged::DatabaseMaintained(Some(report)) => {
@@ -118,7 +118,7 @@ fn decode_envelope(job: JobId, bytes: &Bytes) -> Option<JobResult> {
         });
     }
     Some(match Tagged::decode(bytes)? {
-        Tagged::RepairsFound(repairs) => JobResult::RepairsFound { job, repairs },
+        Tagged::RepairsFound(repairs) => JobResult::RepairsFound { job: job_id, repairs },
         Tagged::Executed { count } => JobResult::Executed { count },
         Tagged::Audited(None) => JobResult::Audited(None),
         Tagged::Audited(Some((hash, StateSize { length, row_bytes }))) => {
@@ -127,7 +127,7 @@ fn decode_envelope(job: JobId, bytes: &Bytes) -> Option<JobResult> {
         Tagged::AuditedWithoutHash(StateSize { length, row_bytes }) => {
             JobResult::Audited(Some(StateDigest { hash: None, length, row_bytes }))
         }
-        Tagged::NoAnswer => JobResult::FrozenQuery { job, outcome: FrozenOutcome::NotRun },
+        Tagged::NoAnswer => JobResult::FrozenQuery { job: job_id, outcome: FrozenOutcome::NotRun },
         _ => return None,
     })
 }

@@ -123,10 +123,10 @@ struct RefusedSnapshot {
 /// Returns by how many bytes the log must grow after `latest_snapshot` before the next snapshot is due.
 fn log_byte_threshold(cx: &Context, latest_snapshot: &Snapshot) -> u64 {
     let mut threshold = cx.config.limits.snapshot_bytes;
-    let database = cx.database.resources;
-    if database.is_full {
+    let database_resources = cx.database.resources;
+    if database_resources.is_full {
         // Frequent snapshots let the log and the database's journal reuse their space.
-        threshold = threshold.min(database.reserve / SNAPSHOTS_PER_RESERVE);
+        threshold = threshold.min(database_resources.reserve / SNAPSHOTS_PER_RESERVE);
     }
     // A snapshot is only worth its cost when the log is much larger than the state.
     let state_bytes = to_u64(latest_snapshot.state.len());
@@ -523,17 +523,16 @@ fn entries_to_retain(
     let limits = cx.config.limits;
     let configured_count =
         raft.entries_fitting(snapshot_index, limits.retained_entries, limits.retained_bytes);
-    let missing_counts: Vec<u64> = next_indexes
+    let lag_by_follower: Vec<u64> = next_indexes
         .values()
         .map(|next_index| snapshot_index.next().value().saturating_sub(next_index.value()))
         .collect();
     let state_bytes = to_u64(snapshot.state.len());
-    let missing_count_max = missing_counts.iter().copied().max().unwrap_or_default();
-    let fitting_count =
-        raft.entries_fitting(snapshot_index, missing_count_max, limits.retained_bytes.max(state_bytes));
+    let lag_max = lag_by_follower.iter().copied().max().unwrap_or_default();
+    let fitting_count = raft.entries_fitting(snapshot_index, lag_max, limits.retained_bytes.max(state_bytes));
     // A follower needs all entries that it lacks, so followers whose entries do not fit are ignored.
     let needed_count =
-        missing_counts.into_iter().filter(|count| *count <= fitting_count).max().unwrap_or_default();
+        lag_by_follower.into_iter().filter(|count| *count <= fitting_count).max().unwrap_or_default();
     configured_count.max(needed_count)
 }
 

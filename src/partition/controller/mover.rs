@@ -57,9 +57,9 @@ impl Controller {
         }
         let mut commands = self.cancel_failed_reassignments(now, &reassigning, metadata);
         self.drop_obsolete_repairs(metadata);
-        let mut statuses = self.plan_statuses(plan, metadata);
+        let mut change_statuses = self.plan_statuses(plan, metadata);
         if let Some(plan) = plan {
-            commands.extend(self.advance_plan(now, plan, &statuses));
+            commands.extend(self.advance_plan(now, plan, &change_statuses));
         }
         let mut ready_repairs = BTreeSet::new();
         for (id, change) in &self.moves.repairs {
@@ -69,12 +69,12 @@ impl Controller {
             }
             let overrides_plan =
                 matches!(repair_status, ChangeStatus::Ready(_) | ChangeStatus::AwaitingReports);
-            if overrides_plan || !statuses.contains_key(id) {
-                statuses.insert(*id, repair_status);
+            if overrides_plan || !change_statuses.contains_key(id) {
+                change_statuses.insert(*id, repair_status);
             }
         }
-        let unfinished_partitions: BTreeSet<PartitionId> = statuses.keys().copied().collect();
-        let starts = self.select_steps_to_start(now, statuses, &reassigning, metadata);
+        let unfinished_partitions: BTreeSet<PartitionId> = change_statuses.keys().copied().collect();
+        let starts = self.select_steps_to_start(now, change_statuses, &reassigning, metadata);
         for steps::Start { partition: id, target } in starts {
             let Some(partition) = metadata.partition(id) else { continue };
             if ready_repairs.contains(&id) {
@@ -101,8 +101,8 @@ impl Controller {
                 let damage_timeout = self.settings.beat_interval.saturating_mul(DAMAGE_TIMEOUT_HEARTBEATS);
                 stall_timeout = stall_timeout.min(damage_timeout);
             }
-            let failed_copy = self.disks.copies_of(*id, partition).find(|(node, advanced_at)| {
-                let stalled_since = self.observing_since.max(*advanced_at);
+            let failed_copy = self.disks.copies_of(*id, partition).find(|(node, last_grown_at)| {
+                let stalled_since = self.observing_since.max(*last_grown_at);
                 self.disks.is_overcommitted(*node)
                     || stalled_since + stall_timeout <= self.moves.metadata_current_at(now)
             });
@@ -129,7 +129,7 @@ impl Controller {
 
     /// Forgets the repairs that are done, and those that a later change of the topic or the nodes has made wrong.
     fn drop_obsolete_repairs(&mut self, metadata: &Metadata) {
-        let comparison = self.moves.goal.compare_with(metadata);
+        let goal_comparison = self.moves.goal.compare_with(metadata);
         self.moves.repairs.retain(|id, change| {
             let Some(partition) = metadata.partition(*id) else { return false };
             let Some(topic) = metadata.topic(id.topic) else { return false };
@@ -137,7 +137,7 @@ impl Controller {
             let kept_count_min = change.from.len().min(usize::from(topic.spec.replicas));
             let keeps_enough_replicas =
                 change.to.len() >= kept_count_min && change.to.len() >= usize::from(topic.spec.min_in_sync);
-            comparison.move_reason(*id, partition).is_some() && keeps_enough_replicas
+            goal_comparison.move_reason(*id, partition).is_some() && keeps_enough_replicas
         });
     }
 
@@ -158,13 +158,13 @@ impl Controller {
         plan: Option<&'a ActivePlan>,
         metadata: &'a Metadata,
     ) -> impl Iterator<Item = &'a Change> {
-        let comparison = self.moves.goal.compare_with(metadata);
+        let goal_comparison = self.moves.goal.compare_with(metadata);
         let changes = match plan {
             Some(plan) => self.moves.current_batch(plan),
             None => &[],
         };
         changes.iter().filter(move |change| {
-            !self.moves.is_skipped_by_plan(change.partition) && !comparison.is_outdated(change)
+            !self.moves.is_skipped_by_plan(change.partition) && !goal_comparison.is_outdated(change)
         })
     }
 
@@ -200,7 +200,7 @@ impl Controller {
     fn select_steps_to_start(
         &mut self,
         now: Instant,
-        statuses: SortedMap<PartitionId, ChangeStatus>,
+        change_statuses: SortedMap<PartitionId, ChangeStatus>,
         reassigning: &[(PartitionId, &Partition)],
         metadata: &Metadata,
     ) -> Vec<steps::Start> {
@@ -209,21 +209,21 @@ impl Controller {
             .filter(|(_, partition)| reassignment_obstacle(partition, metadata, &self.disks).is_none());
         let mut step_statuses: SortedMap<PartitionId, StepStatus> =
             unblocked_reassignments.map(|(id, _)| (*id, StepStatus::UnderWay)).collect();
-        for (id, status) in statuses {
+        for (id, status) in change_statuses {
             if let ChangeStatus::Ready(target) = status {
                 step_statuses.insert(id, StepStatus::Ready { target });
             }
         }
         // The steps borrow from these inputs.
-        let inputs: Vec<_> = step_statuses.keys().map(|id| StepInput::of(*id, metadata)).collect();
+        let step_inputs: Vec<_> = step_statuses.keys().map(|id| StepInput::of(*id, metadata)).collect();
         let mut candidate_steps = Vec::new();
-        for ((id, status), input) in step_statuses.into_iter().zip(&inputs) {
+        for ((id, status), input) in step_statuses.into_iter().zip(&step_inputs) {
             if let Some(input) = input {
                 candidate_steps.push(Step { partition: id, state: input.current_state(), status });
             }
         }
         let mut admitted_count = 0;
-        let mut admit = |id: PartitionId, new_replicas: &[NodeId]| {
+        let mut try_admit = |id: PartitionId, new_replicas: &[NodeId]| {
             let Some(leader) = metadata.partition(id).and_then(|partition| partition.leader) else {
                 return false;
             };
@@ -238,7 +238,7 @@ impl Controller {
             }
             true
         };
-        let schedule = steps::select(candidate_steps, self.settings.limits, &mut admit);
+        let schedule = steps::select(candidate_steps, self.settings.limits, &mut try_admit);
         schedule.start
     }
 
@@ -264,9 +264,10 @@ impl Controller {
 
     /// Lists the moves that are in progress, and those that have yet to start.
     pub(crate) fn list_moves(&self, metadata: &Metadata) -> MoveList {
-        let comparison = self.moves.goal.compare_with(metadata);
+        let goal_comparison = self.moves.goal.compare_with(metadata);
         let describe = |partition, from: &[NodeId], to: &[NodeId], progress| {
-            let reason = comparison.reason_to_move_from(partition, from).unwrap_or(MoveReason::Requested);
+            let reason =
+                goal_comparison.reason_to_move_from(partition, from).unwrap_or(MoveReason::Requested);
             Move { partition, from: from.to_vec(), to: to.to_vec(), reason, progress }
         };
         let mut moves = Vec::new();

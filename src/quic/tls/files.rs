@@ -84,11 +84,11 @@ impl<'a> StagedFile<'a> {
             WriteMethod::InPlace(file) => file,
             WriteMethod::Rename(temp_file) => match temp_file.persist(&self.target) {
                 Ok(_) => return platform::sync_directory(directory_of(&self.target)),
-                Err(failure) if prevents_rename(&failure.error) => {
+                Err(persist_error) if prevents_rename(&persist_error.error) => {
                     // Fall back to overwriting in place.
                     File::options().write(true).open(&self.target)?
                 }
-                Err(failure) => return Err(failure.error),
+                Err(persist_error) => return Err(persist_error.error),
             },
         };
         file.write_all(self.content)?;
@@ -115,8 +115,8 @@ fn prevents_rename(error: &io::Error) -> bool {
 fn follow_symlinks(path: &Path) -> PathBuf {
     let mut target = path.to_owned();
     for _ in 0..SYMLINKS_MAX {
-        let Ok(link) = fs::read_link(&target) else { break };
-        target = directory_of(&target).join(link);
+        let Ok(link_content) = fs::read_link(&target) else { break };
+        target = directory_of(&target).join(link_content);
     }
     target
 }

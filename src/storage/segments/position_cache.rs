@@ -146,12 +146,12 @@ impl PositionCache {
     }
 
     /// Evicts the least recently read segments until the cache fits, but never the one that was just added or the current one.
-    fn evict(&mut self, added_number: u64) {
+    fn evict(&mut self, added_segment_number: u64) {
         let mut cached_bytes: usize =
             self.segments.values().map(|cached| cached.positions.memory_bytes()).sum();
         // The current segment has the highest number.
         let current_number = self.segments.keys().next_back().copied();
-        let is_evictable = |number: u64| number != added_number && Some(number) != current_number;
+        let is_evictable = |number: u64| number != added_segment_number && Some(number) != current_number;
         while cached_bytes > self.memory_bytes_max {
             let candidates = self.segments.iter().filter(|(number, _)| is_evictable(**number));
             let Some((&least_recent_number, cached)) =
@@ -180,7 +180,7 @@ pub(super) fn scan_segment(
         load_result = LoadedSegment::load_with_bad_blocks_zeroed(folder, segment.number, owner_hash);
     }
     let mut positions = match load_result {
-        Ok(content) => scan_content(content, segment.end),
+        Ok(loaded_segment) => scan_content(loaded_segment, segment.end),
         Err(SegmentError::Io(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         // The file is missing or has an invalid header, so none of its batches can be found.
         Err(
@@ -198,9 +198,9 @@ pub(super) fn scan_segment(
 /// Finds the batches in the records before the byte offset `records_end`.
 ///
 /// A batch with a damaged payload becomes a placeholder. A record that is damaged elsewhere is a *hole*, and yields no batches.
-pub(super) fn scan_content(mut content: LoadedSegment, records_end: u64) -> BatchPositions {
+pub(super) fn scan_content(mut loaded_segment: LoadedSegment, records_end: u64) -> BatchPositions {
     let mut positions = BatchPositions::default();
-    let first_hole = content.scan(records_end, |decoded, file_bytes| {
+    let first_hole = loaded_segment.scan(records_end, |decoded, file_bytes| {
         positions.has_damage |= !decoded.damaged_payloads.is_empty();
         for change in decoded.changes() {
             let Some((partition, entry)) = change.batch() else { continue };
@@ -211,7 +211,7 @@ pub(super) fn scan_content(mut content: LoadedSegment, records_end: u64) -> Batc
     });
     positions.has_holes = first_hole.is_some();
     positions.has_damage |= positions.has_holes;
-    positions.corrections = content.corrections;
+    positions.corrections = loaded_segment.corrections;
     positions
 }
 

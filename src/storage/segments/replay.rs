@@ -102,9 +102,13 @@ pub(super) enum Successor {
 }
 
 impl Successor {
-    /// Reads what follows the segment `number`. Returns `None` if nothing follows, or if it is damaged.
-    pub(super) fn read_after(folder: &dyn DynFolder, number: u64, owner_hash: u64) -> Option<Successor> {
-        let next_number = number + 1;
+    /// Reads what follows the segment `segment_number`. Returns `None` if nothing follows, or if it is damaged.
+    pub(super) fn read_after(
+        folder: &dyn DynFolder,
+        segment_number: u64,
+        owner_hash: u64,
+    ) -> Option<Successor> {
+        let next_number = segment_number + 1;
         if let Some(gap) = Gap::load(folder, next_number, owner_hash).ok()? {
             return Some(Successor::Gap(gap));
         }
@@ -136,28 +140,28 @@ impl Replay {
     /// `read_successor` reads what follows the segment, which is needed only if a record is damaged.
     pub(super) fn replay_segment(
         &mut self,
-        content: &mut LoadedSegment,
+        segment: &mut LoadedSegment,
         read_successor: impl Fn() -> Option<Successor>,
     ) -> Result<ReplayedSegment, SegmentError> {
         let mut state_record_end = SEGMENT_HEADER_BYTES;
-        let mut end = SEGMENT_HEADER_BYTES;
+        let mut end_offset = SEGMENT_HEADER_BYTES;
         let mut last_record_offset = None;
         // The highest index of a Raft entry in this segment, or 0 if it has none.
-        let mut highest_index = 0;
+        let mut highest_raft_index = 0;
         let mut skipped = SkippedRaftState::default();
-        while let Some(decoded) = self.decode_next_record(content, end, &read_successor)? {
+        while let Some(decoded) = self.decode_next_record(segment, end_offset, &read_successor)? {
             let header = decoded.header;
-            let offset = end;
+            let offset = end_offset;
             last_record_offset = Some(offset);
-            end += padded_record_bytes(header.body_length);
+            end_offset += padded_record_bytes(header.body_length);
             if !decoded.is_confirmed {
                 self.first_unconfirmed_record
-                    .get_or_insert(RecordLocation { segment: content.segment_header.number, offset });
+                    .get_or_insert(RecordLocation { segment: segment.segment_header.number, offset });
                 self.apply_unconfirmed(&decoded, &mut skipped)?;
                 continue;
             }
             match &decoded.record {
-                Record::State(_) => state_record_end = end,
+                Record::State(_) => state_record_end = end_offset,
                 // Only the very first record of a log needs no state record before it.
                 Record::Batch(_) if !self.knows_last_record() && header.serial > FIRST_SERIAL => {
                     return Err(SegmentError::Damaged(
@@ -166,7 +170,7 @@ impl Replay {
                 }
                 Record::Batch(write_batch) => {
                     if let Some(last_entry) = write_batch.entries.last() {
-                        highest_index = highest_index.max(last_entry.at.index.value());
+                        highest_raft_index = highest_raft_index.max(last_entry.at.index.value());
                     }
                     // This hard state supersedes a skipped one.
                     if write_batch.hard_state.is_some() {
@@ -180,10 +184,16 @@ impl Replay {
         if has_skipped_state {
             self.supersede_skipped_state(skipped, read_successor())?;
         }
-        let number = content.segment_header.number;
-        let length = content.length();
+        let number = segment.segment_header.number;
+        let length = segment.length();
         Ok(ReplayedSegment {
-            info: SegmentInfo { number, length, written_bytes: end - state_record_end, end, highest_index },
+            info: SegmentInfo {
+                number,
+                length,
+                written_bytes: end_offset - state_record_end,
+                end: end_offset,
+                highest_index: highest_raft_index,
+            },
             last_record_offset,
         })
     }
@@ -191,26 +201,26 @@ impl Replay {
     /// Returns the record at `offset` if it continues the log, or `None` if the replay of the segment ends there.
     fn decode_next_record(
         &self,
-        content: &mut LoadedSegment,
+        segment: &mut LoadedSegment,
         offset: u64,
         read_successor: impl Fn() -> Option<Successor>,
     ) -> Result<Option<DecodedRecord>, SegmentError> {
         // If the last record is unknown, any valid record continues the log.
-        if let Some(header) = content.verify_or_correct_record(offset)
+        if let Some(header) = segment.verify_or_correct_record(offset)
             && (!self.knows_last_record() || self.is_continued_by(header))
         {
-            return Ok(Some(content.decode(offset, header)?));
+            return Ok(Some(segment.decode(offset, header)?));
         }
-        Ok(self.decode_durable_damaged_record(content, offset, read_successor))
+        Ok(self.decode_durable_damaged_record(segment, offset, read_successor))
     }
 
-    /// Applies the gap that replaces the segment `number`. The state record of the next segment supplies the lost state.
-    pub(super) fn apply_gap(&mut self, number: u64, gap: &Gap) {
+    /// Applies the gap that replaces the segment `segment_number`. The state record of the next segment supplies the lost state.
+    pub(super) fn apply_gap(&mut self, segment_number: u64, gap: &Gap) {
         for partition in self.index.partitions().collect::<Vec<_>>() {
             self.apply_log_change(&LocatedChange::Changed(partition, &gap.change_for(partition)));
         }
         self.serial = UNKNOWN_SERIAL;
-        self.full_segments.push_back(SegmentInfo::gap(number, gap.highest_index));
+        self.full_segments.push_back(SegmentInfo::gap(segment_number, gap.highest_index));
     }
 
     /// Returns the record at `offset` if it continues the log and has a damaged payload.
@@ -218,11 +228,11 @@ impl Replay {
     /// A torn write looks the same. Only a successor proves that the record was durable.
     fn decode_durable_damaged_record(
         &self,
-        content: &LoadedSegment,
+        segment: &LoadedSegment,
         offset: u64,
         read_successor: impl Fn() -> Option<Successor>,
     ) -> Option<DecodedRecord> {
-        let decoded = content.decode_invalid_record(offset)?;
+        let decoded = segment.decode_invalid_record(offset)?;
         if !self.is_continued_by(decoded.header) {
             return None;
         }
@@ -234,7 +244,7 @@ impl Replay {
             Successor::Gap(gap) => offset < gap.previous_end,
         };
         let next_offset = offset + padded_record_bytes(body_length);
-        let is_continued_in_segment = content.intact_record_header(next_offset).is_some_and(is_next_record);
+        let is_continued_in_segment = segment.intact_record_header(next_offset).is_some_and(is_next_record);
         let was_durable = is_continued_in_segment || read_successor().is_some_and(proves_durability);
         was_durable.then_some(decoded)
     }

@@ -28,10 +28,10 @@ pub(super) const EMPTY_CHAIN: u64 = 0;
 pub(super) const FIRST_VERSION: u16 = 1;
 
 /// Draws a command of eight random bytes and some filler. It becomes the value of the row that its first byte selects.
-pub(super) fn random_command(rng: &mut Stream, filler_bytes_max: u64) -> Bytes {
+pub(super) fn random_command(rng: &mut Stream, filler_length_bound: u64) -> Bytes {
     let mut command = rng.draw().to_le_bytes().to_vec();
-    let filler_bytes = to_usize(rng.below(filler_bytes_max));
-    command.extend(core::iter::repeat_n(1, filler_bytes));
+    let filler_length = to_usize(rng.below(filler_length_bound));
+    command.extend(core::iter::repeat_n(1, filler_length));
     command.into()
 }
 

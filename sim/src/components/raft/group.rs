@@ -73,9 +73,10 @@ impl Group {
         // `BIRTH` is the position at which the log of every new group begins.
         let snapshot = Snapshot { at: BIRTH, membership: membership.clone(), state: Bytes::new() };
         let hard_state = HardState { term: BIRTH.term, vote: None, commit: BIRTH.index };
-        let disk = Recovered { snapshot, hard_state, entries: Vec::new() };
+        let initial_disk = Recovered { snapshot, hard_state, entries: Vec::new() };
         let first_boot_number = 1;
-        let start_member = |id| Member::start(id, first_boot_number, disk.clone(), Instant::ORIGIN, settings);
+        let start_member =
+            |id| Member::start(id, first_boot_number, initial_disk.clone(), Instant::ORIGIN, settings);
         Group {
             allows_forgery: rng.chance(1, 4),
             fault_level: below(&mut rng, FAULT_LEVEL_MAX + 1),
@@ -177,15 +178,15 @@ impl Group {
         }
         // Mostly in order, since otherwise an election hardly ever completes.
         let is_reordered = self.draw_below(4) == 0;
-        let position = if is_reordered { self.draw_below(self.messages_in_flight.len()) } else { 0 };
+        let message_index = if is_reordered { self.draw_below(self.messages_in_flight.len()) } else { 0 };
         let roll = self.draw_below(16);
         let is_duplicated = roll == 0;
         let is_lost = roll == 1;
         let is_forged = self.allows_forgery && roll == 2;
         let SentMessage { from, mut message } = if is_duplicated {
-            self.messages_in_flight[position].clone()
+            self.messages_in_flight[message_index].clone()
         } else {
-            self.messages_in_flight.remove(position)
+            self.messages_in_flight.remove(message_index)
         };
         if is_lost {
             return;

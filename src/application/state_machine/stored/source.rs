@@ -58,11 +58,11 @@ impl Engine {
     /// nothing is forgotten. There must be no open transaction.
     pub(super) fn plan_read(&mut self, options: ServeOptions, request: &Request) -> DatabaseResult<ReadPlan> {
         // The entry is inserted again below, if the receiver gets a chunk.
-        let previous_entry = self.transfer_source.receivers.remove(&options.to).unwrap_or_default();
+        let previous_receiver = self.transfer_source.receivers.remove(&options.to).unwrap_or_default();
         if !self.position.is_usable() || request.receiver_state == ReceiverState::OutOfSpace {
             return Ok(ReadPlan::Nothing);
         }
-        let mut receiver = Receiver { idle_ticks: 0, is_behind: true, ..previous_entry };
+        let mut receiver = Receiver { idle_ticks: 0, is_behind: true, ..previous_receiver };
         if let Some(cached) = &receiver.fragmented_chunk {
             let wants_next_fragment = cached.receiver_state == request.receiver_state && request.offset > 0;
             if !wants_next_fragment {

@@ -87,13 +87,13 @@ impl MessageFilter {
 impl<A: Application> World<A> {
     /// Sends a forged message to a random node, and schedules the next one while the fault lasts.
     pub(super) fn forge(&mut self, fault_index: usize) {
-        let window = self.scenario.faults[fault_index].clone();
-        let Fault::Forgery { node: forger } = window.fault else { return };
-        if self.now >= window.ends * MILLISECOND {
+        let fault_window = self.scenario.faults[fault_index].clone();
+        let Fault::Forgery { node: forger } = fault_window.fault else { return };
+        if self.now >= fault_window.ends * MILLISECOND {
             return;
         }
         // The stream is copied, because sending a message borrows the whole world.
-        let mut rng = self.choices.stream(Draw::Fault, fault_stream_key(window.id)).clone();
+        let mut rng = self.choices.stream(Draw::Fault, fault_stream_key(fault_window.id)).clone();
         let victim = rng.between(1, self.scenario.shape.nodes + 1);
         let delay_millis = rng.between(2, 20);
         // A node whose database lacks the state of its state machine ignores Raft appends.
@@ -101,10 +101,10 @@ impl<A: Application> World<A> {
         if lacks_state {
             self.checkers.exempt(Exemption::ForgeryDropped);
         } else if victim != forger && !self.host(victim).is_deferring_events() {
-            self.send_and_check_forgery(window.id, forger, victim, &mut rng);
+            self.send_and_check_forgery(fault_window.id, forger, victim, &mut rng);
         }
         // Put the copy of the stream back, so that the next forgery continues it.
-        *self.choices.stream(Draw::Fault, fault_stream_key(window.id)) = rng;
+        *self.choices.stream(Draw::Fault, fault_stream_key(fault_window.id)) = rng;
         self.queue.push(self.now + delay_millis * MILLISECOND, Event::Forge { fault_index });
     }
 
@@ -134,8 +134,8 @@ impl<A: Application> World<A> {
         }
     }
 
-    fn message_filter(&mut self, node: u64) -> MessageFilter {
-        let Some(running_node) = self.host(node).node() else {
+    fn message_filter(&mut self, host_number: u64) -> MessageFilter {
+        let Some(running_node) = self.host(host_number).node() else {
             return MessageFilter::Open;
         };
         let is_state_ahead_of_log = running_node
@@ -153,8 +153,8 @@ impl<A: Application> World<A> {
         }
     }
 
-    fn raft_state(&mut self, node: u64) -> Option<RaftState> {
-        let process = self.host(node).process.as_ref()?;
+    fn raft_state(&mut self, host_number: u64) -> Option<RaftState> {
+        let process = self.host(host_number).process.as_ref()?;
         let indexes = process.indexes()?;
         Some(RaftState {
             term: process.soft_state()?.term,
@@ -163,8 +163,8 @@ impl<A: Application> World<A> {
         })
     }
 
-    fn drop_counts(&mut self, node: u64) -> DropCounts {
-        let Some(running_node) = self.host(node).node() else { return DropCounts::default() };
+    fn drop_counts(&mut self, host_number: u64) -> DropCounts {
+        let Some(running_node) = self.host(host_number).node() else { return DropCounts::default() };
         let stats = running_node.status().stats;
         DropCounts { rejected: stats.refused.values().sum(), stalled: stats.stalled }
     }
@@ -176,8 +176,9 @@ impl<A: Application> World<A> {
         let process = self.host(victim).process.as_ref()?;
         let soft_state = process.soft_state()?;
         let indexes = process.indexes()?;
-        let third_host =
-            (1..=node_count).find(|node| *node != forger && *node != victim).unwrap_or(UNKNOWN_NODE);
+        let third_host = (1..=node_count)
+            .find(|host_number| *host_number != forger && *host_number != victim)
+            .unwrap_or(UNKNOWN_NODE);
         let forger_id = node_id(self.roster.id(forger));
         let victim_state = VictimState {
             id: node_id(self.roster.id(victim)),
@@ -194,7 +195,7 @@ impl<A: Application> World<A> {
     }
 }
 
-fn random_forgery(forger: NodeId, victim: &VictimState, rng: &mut Stream) -> Forgery {
+fn random_forgery(forger_id: NodeId, victim: &VictimState, rng: &mut Stream) -> Forgery {
     let to = victim.id;
     let last_index = victim.indexes.last;
     let term = victim.soft_state.term;
@@ -202,7 +203,7 @@ fn random_forgery(forger: NodeId, victim: &VictimState, rng: &mut Stream) -> For
     let message_in = |term: Term, body: Body| Message { to, term, body };
     let vote_granted = Verdict { granted: true, commit: Position::default() };
     let is_leader = victim.soft_state.role == Role::Leader;
-    let mut claimed_sender = forger;
+    let mut claimed_sender = forger_id;
     // A kind whose condition does not hold falls through to the last arm.
     let message = match rng.below(FORGERY_KIND_COUNT) {
         // A message for another node.
@@ -261,7 +262,7 @@ fn random_forgery(forger: NodeId, victim: &VictimState, rng: &mut Stream) -> For
         // A second leader in the same term.
         13 if is_leader => message_in(term, heartbeat(NO_COMMIT)),
         // A leadership transfer from a node that does not lead.
-        14 if victim.soft_state.leader != Some(forger) => message_in(term, Body::TimeoutNow),
+        14 if victim.soft_state.leader != Some(forger_id) => message_in(term, Body::TimeoutNow),
         // A vote that the victim cannot have requested, because its log is not durable yet.
         15 if !is_leader && victim.indexes.persisted < last_index => {
             message_in(term, Body::VoteResponse(vote_granted))
@@ -290,8 +291,8 @@ fn entry(index: u64, term: Term) -> Entry {
     Entry::of_command(position(LogIndex::new(index), term), "a lie")
 }
 
-fn heartbeat(commit: u64) -> Body {
-    Body::Heartbeat { commit: LogIndex::new(commit), context: bytes::Bytes::new() }
+fn heartbeat(commit_index: u64) -> Body {
+    Body::Heartbeat { commit: LogIndex::new(commit_index), context: bytes::Bytes::new() }
 }
 
 fn append(previous: Position, entries: Vec<Entry>) -> Body {
@@ -300,11 +301,11 @@ fn append(previous: Position, entries: Vec<Entry>) -> Body {
 
 /// Returns an append that replaces the last committed entry. Earlier entries may be compacted already.
 fn append_over_committed_entry(victim: &VictimState, term: Term) -> Body {
-    let commit = victim.indexes.commit.value();
+    let commit_index = victim.indexes.commit.value();
     // `BIRTH` is the position at which the log of a new cluster starts.
-    if commit <= BIRTH.index.value() {
+    if commit_index <= BIRTH.index.value() {
         // No entry is committed yet. Send a previous entry of term 0 instead, at an arbitrary index.
         return append(position(LogIndex::new(9), Term::new(0)), vec![]);
     }
-    append(position(LogIndex::new(commit - 1), BIRTH.term), vec![entry(commit, term)])
+    append(position(LogIndex::new(commit_index - 1), BIRTH.term), vec![entry(commit_index, term)])
 }

@@ -136,10 +136,10 @@ impl<M: StateMachine> Host<M> {
         self.segments_between_compactions_max = self.segments_between_compactions_max.max(segment_count);
     }
 
-    /// Returns the addresses at which the process wants to be connected to the host with the number `peer`.
-    pub(super) fn dialed_addresses(&self, peer: u64) -> Vec<Address> {
+    /// Returns the addresses at which the process wants to be connected to the host with the number `peer_host`.
+    pub(super) fn dialed_addresses(&self, peer_host: u64) -> Vec<Address> {
         let Some(process) = &self.process else { return Vec::new() };
-        process.dialed_addresses.iter().filter(|address| address.node == peer).copied().collect()
+        process.dialed_addresses.iter().filter(|address| address.node == peer_host).copied().collect()
     }
 
     /// Defers all further events of the process, and keeps those that are deferred already.
