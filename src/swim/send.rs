@@ -93,16 +93,23 @@ impl Swim {
     }
 
     /// Sends one datagram, with as many updates as fit.
-    pub(super) fn send(&mut self, to: Target, kind: Kind, body: Body, sequence: u32, first_item: FirstItem) {
+    pub(super) fn send(
+        &mut self,
+        to: Target,
+        kind: Kind,
+        body: Body,
+        sequence: u32,
+        extra_update: FirstItem,
+    ) {
         let header = self.header(to.id, kind, sequence);
         let recycled_buffer = self.sender.last_buffer.take().or_else(|| self.sender.spare_buffers.pop());
         let buffer = recycled_buffer.unwrap_or_else(|| Vec::with_capacity(self.config.datagram_max));
         let mut writer = Writer::begin(buffer, self.config.datagram_max, &header, body);
-        if let Some(accusation) = self.accusation_against(to.id, first_item, kind) {
+        if let Some(accusation) = self.accusation_against(to.id, extra_update, kind) {
             writer.push(&accusation);
         }
-        if first_item == FirstItem::OwnRecord || !self.broadcasts.is_empty() {
-            self.append_updates(&mut writer, to.id, kind, first_item);
+        if extra_update == FirstItem::OwnRecord || !self.broadcasts.is_empty() {
+            self.append_updates(&mut writer, to.id, kind, extra_update);
         }
         let bytes = writer.finish();
         self.stats.sent += 1;
@@ -116,11 +123,11 @@ impl Swim {
         writer: &mut Writer,
         receiver: Option<NodeId>,
         kind: Kind,
-        first_item: FirstItem,
+        extra_update: FirstItem,
     ) {
         // `chosen` collects the members whose updates are in the datagram. Its allocation is reused.
         let mut chosen = core::mem::take(&mut self.sender.chosen);
-        if first_item == FirstItem::OwnRecord || self.broadcasts.is_queued(MemberIndex::OWN) {
+        if extra_update == FirstItem::OwnRecord || self.broadcasts.is_queued(MemberIndex::OWN) {
             writer.push(&self.own_update());
             chosen.push(MemberIndex::OWN);
         }
@@ -165,16 +172,16 @@ impl Swim {
 
     /// Returns the Suspect update about the receiver that begins a datagram, if any (Lifeguard §4.3).
     ///
-    /// There is one if `first_item` asks for it, or if the receiver is suspect or dead in the local table.
+    /// There is one if `extra_update` asks for it, or if the receiver is suspect or dead in the local table.
     fn accusation_against(
         &self,
         receiver: Option<NodeId>,
-        first_item: FirstItem,
+        extra_update: FirstItem,
         kind: Kind,
     ) -> Option<Update<'static>> {
         let id = receiver?;
         let accuser = self.config.id;
-        if let FirstItem::Accusation(epoch) = first_item {
+        if let FirstItem::Accusation(epoch) = extra_update {
             return Some(Update::Suspect { id, epoch, accuser });
         }
         // This saves the lookup while all members are alive.
@@ -222,20 +229,20 @@ impl Swim {
     /// Starts the gossip timer if there is something to send. Also tracks how long the queue has been empty or
     /// too long.
     pub(super) fn update_gossip_timer(&mut self) {
-        let backlog = self.broadcasts.len();
-        let is_backlogged = backlog > UPDATES_PER_DATAGRAM * BACKLOG_THRESHOLD_DATAGRAMS;
+        let queue_length = self.broadcasts.len();
+        let is_backlogged = queue_length > UPDATES_PER_DATAGRAM * BACKLOG_THRESHOLD_DATAGRAMS;
         if !is_backlogged {
             self.sender.backlogged_since = None;
         } else if self.sender.backlogged_since.is_none() {
             self.sender.backlogged_since = Some(self.now);
-            self.emit(Event::BacklogHigh(backlog));
+            self.emit(Event::BacklogHigh(queue_length));
         }
-        if backlog > 0 {
+        if queue_length > 0 {
             self.sender.settled_since = None;
         } else if self.sender.settled_since.is_none() {
             self.sender.settled_since = Some(self.now);
         }
-        let needs_gossip_round = backlog > 0 || self.syncing.has_queued_accusations();
+        let needs_gossip_round = queue_length > 0 || self.syncing.has_queued_accusations();
         if needs_gossip_round && self.sender.next_gossip_at.is_none() {
             let interval = self.config.timing.gossip_interval;
             let since_last_gossip = self.now.saturating_since(self.sender.last_gossip_at);
@@ -250,7 +257,7 @@ impl Swim {
 
     /// Sends queued updates to a few members when the gossip timer is due.
     pub(super) fn gossip_if_due(&mut self) {
-        if self.sender.next_gossip_at.is_none_or(|next| next > self.now) {
+        if self.sender.next_gossip_at.is_none_or(|due_at| due_at > self.now) {
             return;
         }
         self.sender.next_gossip_at = None;

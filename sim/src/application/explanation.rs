@@ -88,14 +88,14 @@ fn shrink(runner: &Runner, original: &Outcome, attempts_per_plan: u64) -> Option
         return None;
     }
     let smallest_failing_run = RefCell::new(None);
-    let until_ms = original.ended_at + RUN_TIME_MARGIN_MS;
+    let run_until_ms = original.ended_at + RUN_TIME_MARGIN_MS;
     // If a plan reproduces the failure, this returns the plan time after which faults no longer matter.
     let reproduce = |plan: &Plan| {
         if *plan == original.plan {
             return Some(last_fault_start(original));
         }
         for _ in 0..attempts_per_plan {
-            let run = runner.run_plan(plan, until_ms);
+            let run = runner.run_plan(plan, run_until_ms);
             if run.cause() == original.cause() {
                 let last_fault_at = last_fault_start(&run);
                 smallest_failing_run.replace(Some(run));
@@ -109,7 +109,7 @@ fn shrink(runner: &Runner, original: &Outcome, attempts_per_plan: u64) -> Option
     } else {
         SHRINKING_BUDGET_MS
     };
-    let affordable_plan_count = budget_ms / attempts_per_plan / until_ms;
+    let affordable_plan_count = budget_ms / attempts_per_plan / run_until_ms;
     let plans_max = affordable_plan_count.clamp(PLANS_MIN, PLANS_MAX);
     // The shrinker can carry a description of the violation. It is `()` here, because the whole run is kept instead.
     shrink_sequentially(&original.plan, (), plans_max, &|plan: &Plan| {

@@ -57,11 +57,11 @@ impl Process {
             let _guard = runtime.enter();
             let exit = Rc::clone(&exit);
             let run_main = async move {
-                let result = match main.await {
+                let main_exit = match main.await {
                     Ok(()) => Exit::Success,
                     Err(error) => Exit::Error(describe_error_chain(&*error)),
                 };
-                exit.set(Some(result));
+                exit.set(Some(main_exit));
             };
             (Instant::now(), tasks.spawn_local(run_main))
         };

@@ -189,9 +189,10 @@ fn confirm_and_restore(
     let preliminary_recovery = backup.survivor()?;
     let can_read_twice = backup_path.is_file() && backup_path != Path::new("-");
     if can_read_twice {
-        let (recovery, gaps) = open_backup()?.preview().map_err(|error| to_input_failure(&error))?;
+        let (recovery, missing_ranges) =
+            open_backup()?.preview().map_err(|error| to_input_failure(&error))?;
         print_plan(&recovery)?;
-        for gap in &gaps {
+        for gap in &missing_ranges {
             println!("LOST: {gap}");
         }
     } else {
@@ -308,10 +309,10 @@ impl Options {
     }
 
     fn to_restore_options(&self) -> RestoreOptions {
-        let mut options = RestoreOptions::default();
-        options.authority = self.authority.clone();
-        options.address = self.address.clone();
-        options.node.metrics_address = self.metrics;
-        options
+        let mut restore_options = RestoreOptions::default();
+        restore_options.authority = self.authority.clone();
+        restore_options.address = self.address.clone();
+        restore_options.node.metrics_address = self.metrics;
+        restore_options
     }
 }

@@ -82,13 +82,15 @@ pub(super) fn find_repairs(
         fits
     };
     let mut changes = compute_safe_changes(&nodes, &placements, metadata, &mut try_reserve_space);
-    let can_proceed = |change: &Change| is_actionable(change, metadata, disks);
+    let change_can_proceed = |change: &Change| is_actionable(change, metadata, disks);
     let evacuates = |change: &Change| {
         let Some(partition) = metadata.partition(change.partition) else { return false };
         partition.replicas.iter().any(|node| goal.evacuating.contains(node) && !change.to.contains(node))
     };
-    if metadata.plan().is_none() && changes.iter().any(|change| evacuates(change) && can_proceed(change)) {
-        changes.retain(can_proceed);
+    if metadata.plan().is_none()
+        && changes.iter().any(|change| evacuates(change) && change_can_proceed(change))
+    {
+        changes.retain(change_can_proceed);
         return Repairs { changes, is_plan: true };
     }
     // The partitions that have no change yet fit nowhere. They are planned regardless of free space.
@@ -99,7 +101,7 @@ pub(super) fn find_repairs(
     let isr_size =
         |change: &Change| metadata.partition(change.partition).map(|partition| partition.in_sync.len());
     // Changes that can proceed come first, because `false` sorts first, and among them the partitions with the smallest ISR.
-    changes.sort_by_cached_key(|change| (!can_proceed(change), isr_size(change)));
+    changes.sort_by_cached_key(|change| (!change_can_proceed(change), isr_size(change)));
     changes.truncate(REPAIRS_MAX);
     Repairs { changes, is_plan: false }
 }
@@ -174,12 +176,13 @@ fn compute_safe_changes(
 ) -> Vec<Change> {
     // The planner fails only on invalid input, such as a weight of 0. It then proposes nothing.
     let changes = planner::repair(nodes, placements, fits_on_node).unwrap_or_default();
-    let mut targets: SortedMap<_, _> =
+    let mut planned_replicas: SortedMap<_, _> =
         changes.into_iter().map(|change| (change.partition, change.to)).collect();
     let mut safe_changes = Vec::new();
     for placement in placements {
         // Even if the planner leaves a placement as it is, the placement may lack stuck replicas that the partition has.
-        let target = targets.remove(&placement.partition).unwrap_or_else(|| placement.replicas.clone());
+        let target =
+            planned_replicas.remove(&placement.partition).unwrap_or_else(|| placement.replicas.clone());
         if let Some(change) = safe_change(placement.partition, target, metadata) {
             safe_changes.push(change);
         }

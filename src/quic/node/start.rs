@@ -90,14 +90,14 @@ impl RaftNodeBuilder {
     fn start_boxed(self, state_machine: BoxedMachine) -> BoxFuture<Result<RaftNode, RaftNodeError>> {
         let start_node = move || {
             // A node without configured credentials uses the development CA, which can also issue an operator certificate.
-            let operator_source = match self.config.credentials {
+            let operator_certificate_source = match self.config.credentials {
                 Some(_) => OperatorSource::None,
                 None => OperatorSource::Development,
             };
             let (settings, temp_dir) = self.config.into_settings(self.bind_address, self.memory_budget)?;
             let ignore_events = EventCallback(|_| ());
             let application = Box::new((state_machine, ignore_events));
-            RaftNode::launch(settings, operator_source, temp_dir.map(Arc::new), application)
+            RaftNode::launch(settings, operator_certificate_source, temp_dir.map(Arc::new), application)
         };
         Box::pin(async { spawn_blocking(start_node).await.map_err(|_| RaftNodeError::Cancelled)? })
     }
@@ -166,7 +166,7 @@ impl RaftNode {
     /// `application` holds the application's state machine and observer. The node keeps `temp_dir` alive until it stops.
     pub(crate) fn launch(
         settings: NodeSettings,
-        operator_source: OperatorSource,
+        operator_certificate_source: OperatorSource,
         temp_dir: Option<Arc<tempfile::TempDir>>,
         application: Box<dyn Application>,
     ) -> Result<RaftNode, RaftNodeError> {
@@ -178,7 +178,7 @@ impl RaftNode {
         }
         RaftNode::assemble(
             settings,
-            operator_source,
+            operator_certificate_source,
             temp_dir,
             Box::new(|settings, owner_resources| settings.open_and_start(owner_resources, application)),
         )
@@ -225,15 +225,15 @@ impl RaftNode {
                 application,
             )
         };
-        let operator_source = OperatorSource::Supplied(Box::new(operator_credentials));
+        let operator_certificate_source = OperatorSource::Supplied(Box::new(operator_credentials));
         let temp_dir = None;
-        RaftNode::assemble(settings, operator_source, temp_dir, Box::new(start_node))
+        RaftNode::assemble(settings, operator_certificate_source, temp_dir, Box::new(start_node))
     }
 
     /// Opens the client of a node, lets `start_node` start the node, and connects the two.
     fn assemble(
         mut settings: NodeSettings,
-        operator_source: OperatorSource,
+        operator_certificate_source: OperatorSource,
         temp_dir: Option<Arc<tempfile::TempDir>>,
         start_node: Box<dyn FnOnce(NodeSettings, OwnerResources) -> Result<RunningNode, LaunchError> + '_>,
     ) -> Result<RaftNode, RaftNodeError> {
@@ -271,7 +271,8 @@ impl RaftNode {
         // From now on, the client prefers this node, and a certificate reload covers both.
         client.attach(own_address, handle.clone());
         certificate_reloader.include_client(client.certificate_reloader());
-        let clients = Arc::new(Clients::new(client, client_config, bind_ip, open_socket, operator_source));
+        let clients =
+            Arc::new(Clients::new(client, client_config, bind_ip, open_socket, operator_certificate_source));
         let mut background_tasks = JoinSet::new();
         if let Some(join_task) = join_task {
             background_tasks.spawn(join_task);

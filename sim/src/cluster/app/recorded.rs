@@ -357,8 +357,8 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
-        let first_version = 1;
-        self.apply_in(&Context::new(index, first_version), command)
+        let lowest_feature_level = 1;
+        self.apply_in(&Context::new(index, lowest_feature_level), command)
     }
 
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
@@ -453,8 +453,8 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
         self.machine.waits_for(query)
     }
 
-    fn query_again(&self, query: &[u8], seen: LogIndex) -> Bytes {
-        self.machine.query_again(query, seen)
+    fn query_again(&self, query: &[u8], unchanged_up_to: LogIndex) -> Bytes {
+        self.machine.query_again(query, unchanged_up_to)
     }
 
     fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {

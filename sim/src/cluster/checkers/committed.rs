@@ -128,9 +128,9 @@ impl Committed {
                 }
                 None => {
                     self.log.insert(index, CommittedEntry { prefix, committed_by_term: term });
-                    let at = Position { index, term: prefix.term };
+                    let position = Position { index, term: prefix.term };
                     // `BIRTH` counts as committed once all initial members agree to bootstrap, before any has it on disk.
-                    if index > BIRTH.index && !self.is_durable_on_quorum(at, logs, disks) {
+                    if index > BIRTH.index && !self.is_durable_on_quorum(position, logs, disks) {
                         let description = format!(
                             "node {node} commits index {index} of term {}, which is not durable on a majority of {:?}",
                             prefix.term,
@@ -138,8 +138,8 @@ impl Committed {
                         );
                         return broken(Rule::Committed, description);
                     }
-                    self.apply_membership_change(at, logs);
-                    self.new_commits.push(at);
+                    self.apply_membership_change(position, logs);
+                    self.new_commits.push(position);
                 }
             }
             index = index.next();
@@ -148,24 +148,24 @@ impl Committed {
     }
 
     /// Checks that a quorum of a membership that may commit the entry has it on disk.
-    fn is_durable_on_quorum(&self, at: Position, logs: &LogMatching, disks: &DurablePromise) -> bool {
+    fn is_durable_on_quorum(&self, position: Position, logs: &LogMatching, disks: &DurablePromise) -> bool {
         // A membership change needs a quorum of the membership before it. Any other entry may also be committed by the membership
         // before that one, until the leader has applied the last change.
-        let is_membership_change = logs.membership_change(at).is_some();
-        let membership_count = if is_membership_change { 1 } else { 2 };
-        let mut latest_memberships = self.memberships.range(..at.index).rev().take(membership_count);
-        let has_entry = |node: &NodeId| disks.has_had_entry(node.value(), at.index, at.term);
-        latest_memberships.any(|(_, membership)| {
+        let is_membership_change = logs.membership_change(position).is_some();
+        let eligible_count = if is_membership_change { 1 } else { 2 };
+        let mut eligible_memberships = self.memberships.range(..position.index).rev().take(eligible_count);
+        let has_entry = |node: &NodeId| disks.has_had_entry(node.value(), position.index, position.term);
+        eligible_memberships.any(|(_, membership)| {
             let nodes_with_entry = membership.members().filter(has_entry).collect();
             membership.is_quorum(&nodes_with_entry)
         })
     }
 
     /// Updates the membership if the entry is a valid membership change.
-    fn apply_membership_change(&mut self, at: Position, logs: &LogMatching) {
-        let Some(change) = logs.membership_change(at) else { return };
-        let Ok(new_membership) = self.members().after(change, at.term) else { return };
-        self.memberships.insert(at.index, new_membership);
+    fn apply_membership_change(&mut self, position: Position, logs: &LogMatching) {
+        let Some(change) = logs.membership_change(position) else { return };
+        let Ok(new_membership) = self.members().after(change, position.term) else { return };
+        self.memberships.insert(position.index, new_membership);
         for node in change.demoted() {
             self.demoted_learners.insert(node, Demotion { was_suspended: false });
         }

@@ -77,8 +77,8 @@ impl StateMachine for Application {
         self.key_value.query(query)
     }
 
-    fn query_again(&self, query: &[u8], seen: LogIndex) -> Bytes {
-        self.key_value.query_again(query, seen)
+    fn query_again(&self, query: &[u8], unchanged_up_to: LogIndex) -> Bytes {
+        self.key_value.query_again(query, unchanged_up_to)
     }
 
     fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
@@ -105,8 +105,8 @@ impl StateMachine for Application {
         self.key_value.snapshot()
     }
 
-    fn is_larger_than(&self, bytes: usize) -> Option<bool> {
-        self.key_value.is_larger_than(bytes)
+    fn is_larger_than(&self, limit_bytes: usize) -> Option<bool> {
+        self.key_value.is_larger_than(limit_bytes)
     }
 
     fn decoder(&self) -> Option<Decoder> {

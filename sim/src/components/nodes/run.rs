@@ -227,8 +227,8 @@ impl Run<'_> {
     fn deliver(&mut self, from: NodeId, to: NodeId, message: Message) {
         let is_frequent = matches!(message, Message::Raft(_)) || message.is_probe();
         if self.draw_fault_one_in(if is_frequent { 20 } else { 3 }) {
-            for variant in forgery::variants(&mut self.world.rng, from, message.clone()) {
-                self.world.processes.handle(to, NodeInput::message(from, variant.into()));
+            for forged_message in forgery::variants(&mut self.world.rng, from, message.clone()) {
+                self.world.processes.handle(to, NodeInput::message(from, forged_message.into()));
             }
             if self.replay_pool.len() == REPLAY_POOL_MAX {
                 self.replay_pool.swap_remove(self.world.draw_below(REPLAY_POOL_MAX));
@@ -263,9 +263,9 @@ impl Run<'_> {
                 pick(&mut self.world.rng, &self.replay_pool).clone();
             let misdirection_roll = self.world.draw_below(4);
             // The receiver of these messages could not detect a wrong sender or recipient.
-            let must_keep_route =
+            let must_keep_endpoints =
                 matches!(message, Message::Formation(_) | Message::Forward { .. } | Message::Forwards { .. });
-            if !must_keep_route {
+            if !must_keep_endpoints {
                 match misdirection_roll {
                     0 => from = node_id(NON_MEMBER),
                     1 if from != wrong_recipient => to = wrong_recipient,
@@ -346,12 +346,12 @@ impl Run<'_> {
     }
 
     fn check_limits(&self, node: NodeId) {
-        let machine = self.world.processes.node(node);
+        let node_machine = self.world.processes.node(node);
         assert!(
-            machine.health().integrity.damaged_batches <= DAMAGED_RANGES_MAX,
+            node_machine.health().integrity.damaged_batches <= DAMAGED_RANGES_MAX,
             "node {node} remembers too much damage"
         );
-        for (registered_node, record) in machine.metadata().nodes() {
+        for (registered_node, record) in node_machine.metadata().nodes() {
             let is_member = registered_node != node_id(NON_MEMBER);
             let has_valid_rack = record.rack.as_ref().is_none_or(|rack| rack.len() <= RACK_BYTES_MAX);
             assert!(

@@ -241,15 +241,15 @@ impl AccessControl {
             Some(_) | None => Sender::from(*from),
         };
         let commit_index = process.commit_index;
-        let is_repeated = process.pending_requests.contains_key(id);
+        let is_already_tracked = process.pending_requests.contains_key(id);
         let is_sender_removed = if let Caller::Node(peer) = from {
             peer.value() != node && process.removed_nodes.contains(peer)
         } else {
             false
         };
         self.requested_changes.extend(Change::in_request(request));
-        let is_checked = sender.principal.name().is_some() || is_sender_removed;
-        if is_repeated || !is_checked {
+        let should_track = sender.principal.name().is_some() || is_sender_removed;
+        if is_already_tracked || !should_track {
             return;
         }
         let mut tracked = TrackedRequest::new(sender, request, process.applied_index);
@@ -379,8 +379,8 @@ impl AccessControl {
         version.model.apply(change);
         // The changes before this one are decided. It stays undecided itself, because a retry may be committed again.
         let undecided_changes = &self.requested_changes[version.first_undecided_change..];
-        if let Some(earlier_count) = undecided_changes.iter().position(|requested| requested == change) {
-            version.first_undecided_change += earlier_count;
+        if let Some(decided_count) = undecided_changes.iter().position(|requested| requested == change) {
+            version.first_undecided_change += decided_count;
         }
         self.policy_history.insert(index, version);
     }

@@ -97,12 +97,12 @@ pub(super) fn rows_after(versioned: &VersionedView, after_key: Option<&[u8]>, ro
 pub(super) fn read_contents(versioned: &VersionedView) -> Contents {
     let rows = rows_after(versioned, None, usize::MAX);
     let mut journal = Vec::new();
-    let mut from = 0;
-    while let Some((number, record)) = versioned.view.journal(from).expect(NO_FAULT) {
+    let mut number_min = 0;
+    while let Some((number, record)) = versioned.view.journal(number_min).expect(NO_FAULT) {
         assert_eq!(record, number.to_le_bytes(), "a record must be returned unchanged, with its number");
-        assert!(number >= from, "`journal({from})` must not return record {number}");
+        assert!(number >= number_min, "`journal({number_min})` must not return record {number}");
         journal.push(number);
-        from = number + 1;
+        number_min = number + 1;
     }
     Contents { rows, journal }
 }
@@ -176,18 +176,22 @@ pub(super) fn apply_transaction<R: DatabaseRig>(
 }
 
 /// Commits a transaction with a new journal record, and deletes the oldest record.
-pub(super) fn try_commit(database: &mut impl Database, transaction: u64, syncs: bool) -> DatabaseResult<()> {
+pub(super) fn try_commit(
+    database: &mut impl Database,
+    transaction: u64,
+    should_sync: bool,
+) -> DatabaseResult<()> {
     let new_record_number = transaction * RECORD_STRIDE;
     // Until the journal is full, this is 0, which no record has.
     let oldest_record_number = transaction.saturating_sub(JOURNAL_LENGTH_MAX) * RECORD_STRIDE;
     let deletion = (oldest_record_number, None);
     let insertion = (new_record_number, Some(new_record_number.to_le_bytes().to_vec()));
-    database.commit(&[deletion, insertion], syncs)?;
-    if syncs { database.sync_commits() } else { Ok(()) }
+    database.commit(&[deletion, insertion], should_sync)?;
+    if should_sync { database.sync_commits() } else { Ok(()) }
 }
 
-pub(super) fn commit(database: &mut impl Database, transaction: u64, syncs: bool) {
-    try_commit(database, transaction, syncs).expect(NO_FAULT);
+pub(super) fn commit(database: &mut impl Database, transaction: u64, should_sync: bool) {
+    try_commit(database, transaction, should_sync).expect(NO_FAULT);
 }
 
 /// Returns the contents of a database without faults after each transaction. Index 0 is the new database.
@@ -199,8 +203,9 @@ pub(super) fn reference_history<R: DatabaseRig>(seed: u64, transaction_count: u6
         apply_transaction::<R>(&mut reference, seed, transaction);
         commit(&mut reference, transaction, NO_SYNC);
         let reference_contents = committed_contents(&reference);
-        let oldest_kept = transaction.saturating_sub(JOURNAL_LENGTH_MAX) + 1;
-        let expected: Vec<u64> = (oldest_kept..=transaction).map(|kept| kept * RECORD_STRIDE).collect();
+        let oldest_kept_transaction = transaction.saturating_sub(JOURNAL_LENGTH_MAX) + 1;
+        let expected: Vec<u64> =
+            (oldest_kept_transaction..=transaction).map(|kept| kept * RECORD_STRIDE).collect();
         assert_eq!(reference_contents.journal, expected, "`commit` must apply all changes of the journal");
         history.push(reference_contents);
     }

@@ -69,12 +69,12 @@ impl<A: Application> World<A> {
     /// maintenance takes no time.
     fn run_maintenance(&mut self, node: u64, task: StoreTask) {
         let process_number = self.host(node).last_process_number;
-        let input = self.run_task(node, task);
-        let Some((upkeep, result)) = self.host(node).disk.take_upkeep() else {
-            return self.deliver_maintenance_result(node, input);
+        let task_result = self.run_task(node, task);
+        let Some((upkeep, upkeep_result)) = self.host(node).disk.take_upkeep() else {
+            return self.deliver_maintenance_result(node, task_result);
         };
         let (_, write_micros_max) = self.scenario.shape.write_micros;
-        let completed = Box::new(CompletedUpkeep { task: upkeep, result, input });
+        let completed = Box::new(CompletedUpkeep { task: upkeep, result: upkeep_result, input: task_result });
         self.queue.push(
             self.now + write_micros_max * MICROSECOND,
             Event::UpkeepDone { node, process_number, completed },
@@ -121,10 +121,10 @@ impl<A: Application> World<A> {
 
     /// Begins a write. `task` is `None` for a node of an earlier release, which writes its own files.
     pub(super) fn begin_write(&mut self, node: u64, batch: &WriteBatch, task: Option<StoreTask>) {
-        let write_duration = self.random_write_micros(node) * MICROSECOND;
+        let write_nanos = self.random_write_micros(node) * MICROSECOND;
         // A deferred write reaches the store only when its result is due, or before the next task.
         let may_defer = self.choices.stream(Draw::Disk, node).chance(1, 4);
-        let completes_at = self.write_completion_time(node, self.now + write_duration);
+        let completes_at = self.write_completion_time(node, self.now + write_nanos);
         let host = &mut self.hosts[index_of(node)];
         let write_id = batch.id;
         let process_number = host.last_process_number;
@@ -150,8 +150,8 @@ impl<A: Application> World<A> {
         let is_power_loss = self.scenario.faults[fault_index].fault.kind() != FaultKind::Restart;
         if is_power_loss || host.disk.has_pending_name_change() {
             // The crash happens while the write is in progress, where it does the most harm.
-            let at = self.now + self.choices.draw_below(Draw::PowerLoss, node, write_duration + 1);
-            self.queue.push(at, Event::Crash { fault_index });
+            let crash_at = self.now + self.choices.draw_below(Draw::PowerLoss, node, write_nanos + 1);
+            self.queue.push(crash_at, Event::Crash { fault_index });
         }
     }
 
@@ -257,10 +257,10 @@ impl<A: Application> World<A> {
         let stream = self.choices.stream(Draw::Job, node);
         let is_slow = stream.chance(1, 4) && may_be_slow;
         let millis_max = if is_slow { SLOW_JOB_MILLIS_MAX } else { JOB_MILLIS_MAX };
-        let delay = stream.below(millis_max) * MILLISECOND;
-        self.phases.record_delayed_result(shape, now_millis, (self.now + delay) / MILLISECOND);
+        let delay_nanos = stream.below(millis_max) * MILLISECOND;
+        self.phases.record_delayed_result(shape, now_millis, (self.now + delay_nanos) / MILLISECOND);
         let process_number = self.host(node).last_process_number;
-        self.queue.push(self.now + delay, Event::Input { node, process_number, input: result.into() });
+        self.queue.push(self.now + delay_nanos, Event::Input { node, process_number, input: result.into() });
     }
 
     /// Delivers a queued input. If it reports work on a disk, that work completes first.
@@ -318,13 +318,13 @@ impl<A: Application> World<A> {
             return;
         }
         for node in 1..=shape.nodes {
-            let id = self.roster.id(node);
+            let node_id = self.roster.id(node);
             let host = &mut self.hosts[index_of(node)];
             if host.node().is_none() || host.disk.is_writing() {
                 continue;
             }
             host.disk.finish_compaction();
-            let Ok(durable) = host.disk.read_durable_from_copy(&store_owner(id)) else { continue };
+            let Ok(durable) = host.disk.read_durable_from_copy(&store_owner(node_id)) else { continue };
             // Only the operator deletes quarantined files, so the limit does not cover them.
             let is_quarantined = |name: &str| name.starts_with("damaged.") || name.starts_with("quarantine");
             let files = host.disk.files().into_iter().filter(|(name, _)| !is_quarantined(name));
@@ -341,7 +341,7 @@ impl<A: Application> World<A> {
                 segment_bytes: SEGMENT_BYTES,
                 segments_per_snapshot: host.segments_between_compactions_max,
             };
-            self.checkers.check_directory_size(id, usage);
+            self.checkers.check_directory_size(node_id, usage);
         }
     }
 

@@ -67,13 +67,13 @@ impl Neighbor {
             let valid_credentials = self.renewals.credentials(Caller::Client);
             let query_of_length = |length| Request::Query { query: Bytes::from(vec![b'?'; length]) };
             // During the faults, a node may lose some connections, and then has capacity for others.
-            let is_healed = actor.phase() == Phase::Healed;
+            let have_faults_ended = actor.phase() == Phase::Healed;
             match MISBEHAVIORS[to_usize(actor.below(to_u64(MISBEHAVIORS.len())))] {
                 Misbehavior::TooManyConnections => {
                     let client_count = HOST_CONNECTIONS_MAX + 5;
                     let reply_count =
                         self.send_burst(&valid_credentials, client_count, &[Request::Status]).await;
-                    if is_healed && reply_count > HOST_CONNECTIONS_MAX {
+                    if have_faults_ended && reply_count > HOST_CONNECTIONS_MAX {
                         let description = format!(
                             "one host has {reply_count} connections to a node, of at most {HOST_CONNECTIONS_MAX}"
                         );
@@ -131,8 +131,8 @@ impl Neighbor {
         client_count: usize,
         requests: &[Request],
     ) -> usize {
-        let host = 1 + self.actor.below(self.actor.shape().nodes);
-        let node_address = Names::default().advertised_by(host).name();
+        let target_node = 1 + self.actor.below(self.actor.shape().nodes);
+        let node_address = Names::default().advertised_by(target_node).name();
         let config = ClientConfig {
             addresses: vec![node_address.clone()],
             timeout: self.actor.random_millis(20, 1000),
