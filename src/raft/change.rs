@@ -10,6 +10,8 @@
 //!   leader therefore steps down as soon as it applies its own removal or demotion (Raft thesis §4.2.2).
 //! * A leader may crash during joint consensus, so *any* leader that finds a joint membership leaves it as soon as
 //!   possible. The automatic leave of raft-rs is not used.
+//!
+//! `self.raw` is the `RawNode` of raft-rs, and `prs()` is its progress table.
 
 use raft::{ProgressState, StateRole};
 
@@ -88,7 +90,8 @@ impl Raft {
         if !self.can_change_membership() {
             return Err(ChangeError::UnderWay);
         }
-        self.membership().after(change, Term::new(self.raw.raft.term))
+        let current_term = Term::new(self.raw.raft.term);
+        self.membership().after(change, current_term)
     }
 
     /// Appends a change, if this node is the leader and the change is valid. Outputs the result in either case.
@@ -146,15 +149,15 @@ impl Raft {
 
     fn apply_change(&mut self, position: Position, change: &Change) {
         // An invalid change is invalid on all nodes, and changes nothing on any of them.
-        let Ok(membership) = self.membership().after(change, position.term) else { return };
+        let Ok(new_membership) = self.membership().after(change, position.term) else { return };
         self.raw
             .apply_conf_change(&change.to_raft())
             .expect("raft-rs accepts a change that `Membership` accepts");
-        if !membership.is_voter(self.id()) {
+        if !new_membership.is_voter(self.id()) {
             self.handle_step_down();
         }
-        self.raw.mut_store().set_membership(membership.clone());
-        self.outputs.push_back(Output::Membership(membership));
+        self.raw.mut_store().set_membership(new_membership.clone());
+        self.outputs.push_back(Output::Membership(new_membership));
     }
 
     /// Returns whether this node is the leader and is transferring leadership.
@@ -202,6 +205,7 @@ impl Raft {
         self.has_pending_change(|change| change.leavers().chain(change.demoted()).any(|node| node == voter))
     }
 
+    /// Returns whether the log has a change, not yet applied, that satisfies `predicate`.
     fn has_pending_change(&self, predicate: impl Fn(&Change) -> bool) -> bool {
         let first_unapplied = self.indexes().applied.next();
         let last_index = self.indexes().last;

@@ -39,6 +39,7 @@ pub enum Role {
 }
 
 impl Role {
+    /// Converts from the role of raft-rs.
     pub(super) fn from_raft(state: StateRole) -> Role {
         match state {
             StateRole::Follower => Role::Follower,
@@ -101,7 +102,7 @@ pub enum Input {
         /// Requested change.
         change: Change,
     },
-    /// Transfers leadership to this voter. Ignored unless this node is the leader.
+    /// Transfers leadership to the given voter. Ignored unless this node is the leader.
     #[doc(alias = "TransferLeadership")]
     HandOver(NodeId),
     /// Steps down to follower. Ignored unless this node is the leader.
@@ -142,7 +143,7 @@ pub enum Input {
         /// Number of entries up to `at` that stay in memory.
         retained: u64,
     },
-    /// An outgoing message to this node was dropped.
+    /// An outgoing message to the given peer was dropped.
     Unreachable(NodeId),
 }
 
@@ -168,7 +169,7 @@ pub enum Output {
     Commit(Vec<Entry>),
     /// These proposals were appended to the log. A later leader may still overwrite them.
     Appended {
-        /// Position of the first of them.
+        /// Position of the first proposal.
         first: Position,
         /// IDs of the requests, one for each index. Empty for a change that no client waits for.
         ids: Vec<RequestId>,
@@ -249,6 +250,7 @@ impl SoftState {
         SoftState {
             role: Role::from_raft(raft.state),
             term: Term::new(raft.term),
+            // raft-rs uses 0 for an unknown leader, which becomes `None`.
             leader: NodeId::new(raft.leader_id),
         }
     }

@@ -161,7 +161,8 @@ impl TestCluster {
     /// Fails if its socket cannot be opened.
     pub fn external_client(&self) -> Result<Client, TestClusterError> {
         let addresses = self.settings.ids().map(|id| self.address(id)).collect();
-        let environment = Environment::system((Ipv4Addr::LOCALHOST, 0).into())?;
+        let any_port = 0;
+        let environment = Environment::system((Ipv4Addr::LOCALHOST, any_port).into())?;
         let config = ClientConfig { addresses, timeout: DEFAULT_TIMEOUT };
         let client = Client::open(&environment, &self.settings.credentials(Caller::Client)?, config)?;
         lock(&self.external_clients).push(client.downgrade());
@@ -309,10 +310,13 @@ impl TestCluster {
         let ids: Vec<u64> = self.processes.keys().copied().collect();
         for id in ids {
             let stop_result = self.stop_process(id).await;
-            result = result.and(stop_result);
+            if result.is_ok() {
+                result = stop_result;
+            }
         }
         // A divergence takes precedence over the first of the other errors.
-        self.check_divergence_once().and(result)
+        self.check_divergence_once()?;
+        result
     }
 
     /// Starts a node, after `adjust` has changed its builder. Kills its earlier process, if there is one.
@@ -326,6 +330,7 @@ impl TestCluster {
         let mut builder = self.settings.node_builder(id)?;
         adjust(&mut builder);
         let settings = Arc::clone(&self.settings);
+        // While its cable is cut, a node and its clients lose all datagrams.
         let cable = Cable::default();
         cable.set_cut(self.isolated_ids.contains(&id));
         let new_state_machine = Arc::clone(&self.new_state_machine);
@@ -345,6 +350,7 @@ impl TestCluster {
             Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
             Err(_) => return Err(TestClusterError::Node { id, error: RaftNodeError::Cancelled }),
         };
+        // The test may have healed the isolation since the start began.
         process.cable.set_cut(self.isolated_ids.contains(&id));
         self.processes.insert(id, process);
         Ok(())

@@ -73,7 +73,7 @@ pub struct TurmoilCluster {
 
 struct Shared {
     network: Network,
-    /// Provides the root seed and the simulated disks. It has no faults, and its network is not used.
+    /// What the hosts of a simulated run share. Only its root seed and its disks are used here.
     site: Site,
     /// In the order of their node IDs, which count from 1.
     members: Vec<Member>,
@@ -98,7 +98,6 @@ impl TurmoilCluster {
         let names = Vec::from_iter(hosts.into_iter().map(Into::into));
         assert!(!names.is_empty(), "a cluster needs a host");
         let root_seed = Seed::new(seed);
-        // The parameters of the run, such as the store and the latencies of the disks.
         let run_parameters = default_shape(to_u64(names.len()));
         let mut members = Vec::new();
         for name in &names {
@@ -166,8 +165,9 @@ impl TurmoilCluster {
             panic!("{host:?} is not a host of {self:?}")
         };
         let hardware = &members[index].hardware;
-        let id = to_u64(index) + 1;
-        let mut config = initial_config(site.seed, id, &self.shared.addresses());
+        let host_number = to_u64(index) + 1;
+        let node_id = host_number;
+        let mut config = initial_config(site.seed, node_id, &self.shared.addresses());
         for configure in &self.config_hooks {
             configure(&mut config);
         }
@@ -176,9 +176,8 @@ impl TurmoilCluster {
         let node_seed = environment.entropy;
         // The end of the earlier process counts as a power loss, which discards all unsynced writes.
         hardware.cut(CrashMode::Lost, node_seed.stream("power loss", 0));
-        // The arguments are the IDs of the host and of its node, which are equal.
-        let durable_state = site.open_disk(id, id, hardware).map_err(LaunchError::Storage)?;
-        let storage = site.disk(id, hardware, &config, node_seed);
+        let durable_state = site.open_disk(host_number, node_id, hardware).map_err(LaunchError::Storage)?;
+        let storage = site.disk(host_number, hardware, &config, node_seed);
         // `seams` is the environment of the node's main QUIC endpoint.
         let parts = Parts {
             seams: environment,

@@ -85,7 +85,7 @@ impl GroupKeys {
         format!("{SYSTEM_PREFIX}position/{}{partition_number:05}", self.group_and_topic()).into()
     }
 
-    /// Returns the key of the member with this session ID.
+    /// Returns the key of the member with this session. A session's ID is the index of the log entry that has opened it.
     pub(super) fn member_key(&self, session: LogIndex) -> Bytes {
         format!("{SYSTEM_PREFIX}group/{}{session}", self.group_and_topic()).into()
     }
@@ -98,7 +98,8 @@ impl GroupKeys {
 
     /// Returns a transaction that evicts all members, so that they cannot overwrite the changes that you add to it.
     ///
-    /// It deletes the members' keys, which fences the members because each of their transactions requires its key. They then rejoin.
+    /// It deletes the members' keys. That fences the members, because a member's transactions succeed only while its key exists.
+    /// The members then rejoin.
     #[must_use]
     pub fn fence(&self) -> Transaction {
         Transaction::new().then(Operation::Delete(self.members()))

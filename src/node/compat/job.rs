@@ -1,8 +1,9 @@
 //! The result of a job travels as a request of the node to itself, so observers and flight recordings see an ordinary input.
 //!
-//! Most results travel in an [`envelope`]. The exceptions are two outcomes of a query on an immutable ("frozen") copy of the state:
-//! its answer travels as a `Request::Query`, and its panic message as a proposed command. Both may contain user data, and a flight
-//! recording redacts the bytes of these two requests.
+//! Most results travel in an [`envelope`]: the bytes of a `Request::QueryStale`, which hold a [`Tagged`] value and optionally user
+//! data. The exceptions are two outcomes of a query on an immutable ("frozen") copy of the state: its answer travels as a
+//! `Request::Query`, and its panic message as a proposed command. Both may contain user data, and a flight recording redacts the
+//! bytes of these two requests.
 
 use bytes::Bytes;
 
@@ -33,6 +34,7 @@ pub(in crate::node) fn encode(result: JobResult, node: NodeId) -> Input {
             FrozenOutcome::Failed(reason) => (job, with_data(Tagged::NoAnswer, reason.as_bytes())),
             FrozenOutcome::NotRun => (job, without_data(Tagged::NoAnswer)),
         },
+        // An audit hashes the state. It yields `None` if the state could not be read back.
         JobResult::Audited(None) => (placeholder_id, without_data(Tagged::Audited(None))),
         JobResult::Audited(Some(StateDigest { hash, length, row_bytes })) => {
             let size = StateSize { length, row_bytes };
@@ -68,7 +70,8 @@ pub(in crate::node) fn encode(result: JobResult, node: NodeId) -> Input {
         JobResult::RepairsFound { job, repairs } => (job, without_data(Tagged::RepairsFound(repairs))),
         JobResult::MetadataEncoded { job, metadata } => {
             // Empty bytes mean that the job could not run.
-            (job, Request::QueryStale { query: envelope::encode_verbatim(&metadata.unwrap_or_default()) })
+            let encoded_metadata = metadata.unwrap_or_default();
+            (job, Request::QueryStale { query: envelope::encode_verbatim(&encoded_metadata) })
         }
     };
     Input::Request { id: ids::encode_job(job_id), from: Caller::Node(node), request }
@@ -88,6 +91,7 @@ pub(super) fn decode(job_id: JobId, request: &Request) -> Option<JobResult> {
     }
 }
 
+/// Decodes each of the three kinds of envelopes: raw bytes, a value with user data, and a value alone.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no other value is the result of a job")]
 fn decode_envelope(job_id: JobId, bytes: &Bytes) -> Option<JobResult> {
     if let Some(metadata) = envelope::decode_verbatim(bytes) {

@@ -49,7 +49,7 @@ use crate::raft::{self, Entry, Membership, Position, Recovered, Refusal, Snapsho
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 /// Delay after a snapshot of a leader that could not be used.
 const REFUSAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
-/// While the database is full, this many snapshots are taken for each growth of the log by the disk's reserved free space.
+/// While the database is full, the log may grow between two snapshots by the disk's reserved free space divided by this.
 const SNAPSHOTS_PER_RESERVE: u64 = 16;
 /// Space that a command is assumed to take in the log besides its own length, in bytes.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
@@ -81,7 +81,7 @@ pub(super) enum SnapshotTask {
 /// The snapshots of this node.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Snapshots {
-    /// Whether a later snapshot is needed at once: for a member, or to free space on a full disk.
+    /// Whether a new snapshot is due regardless of the thresholds, as when a member needs it, or to free space on a full disk.
     pub(super) is_wanted: bool,
     /// First Raft state of a node that joins an existing cluster.
     pub(super) first_state: Option<Recovered>,
@@ -92,8 +92,8 @@ pub(super) struct Snapshots {
     /// Whether the disk had no space for the log or a snapshot when the node started or measured it. A failed snapshot then does
     /// not halt the node.
     is_store_full: bool,
-    /// Last index of the log when the disk became full, lowered if the log is truncated. Only a snapshot at or after it shows
-    /// that the state fits on the disk.
+    /// Last index of the log when the disk became full, lowered if the log is truncated. Only a snapshot at or after this index
+    /// shows that the state fits on the disk.
     last_index_when_full: LogIndex,
     /// Whether the log itself had no space when the disk became full. Only the store knows whether a snapshot has freed any.
     was_log_full: bool,
@@ -148,6 +148,7 @@ impl Snapshots {
     /// Starts with the disk space that the store reports. On a full disk, a snapshot is wanted at once, to free the space of
     /// deleted data.
     pub(super) fn start(disk_space: Room, entries: &[Entry]) -> Snapshots {
+        // `missing` is the space that the log lacks, and `lacks_snapshot` says that the last snapshot had no space.
         let was_log_full = disk_space.missing.is_some();
         let is_store_full = was_log_full || disk_space.lacks_snapshot;
         let last_index_when_full = entries.last().map_or(LogIndex::default(), |last| last.at.index);
@@ -331,7 +332,8 @@ impl Snapshots {
     pub(super) fn free_garbage(&mut self, cx: &mut Context) {
         if cx.has_garbage && self.task.is_none() {
             // Each job first drops the garbage, and this one does nothing else.
-            cx.jobs.queue_snapshot_job(Bytes::new);
+            let no_work = Bytes::new;
+            cx.jobs.queue_snapshot_job(no_work);
             self.request_job(cx, SnapshotTask::Freeing);
         }
     }
@@ -339,7 +341,7 @@ impl Snapshots {
     /// Saves a snapshot that this node has built. An empty state means that the job could not read the state back.
     pub(super) fn save_built(&mut self, cx: &mut Context, snapshot: Snapshot) {
         if snapshot.state.is_empty() {
-            // The next round of maintenance reports the error of a database.
+            // If the state is in a database, the next round of its maintenance reports the error instead.
             if !cx.has_database {
                 let reason = cx.jobs.build_error();
                 self.record_unreadable(cx, snapshot.at.index, reason);
@@ -369,7 +371,7 @@ impl Snapshots {
         self.task = Some(make_task(snapshot));
     }
 
-    /// Saves the latest snapshot again, because the scrub has found its file damaged.
+    /// Saves the latest snapshot again, because the scrub (the background check of the disk) has found its file damaged.
     ///
     /// Does nothing while another snapshot is in progress. The next pass of the scrub finds any damage that remains.
     pub(super) fn repair(&mut self, cx: &mut Context) {
@@ -487,7 +489,7 @@ impl Part for Snapshots {
         }
     }
 
-    /// Records that the log has free space again. Only a snapshot shows whether the state has, too.
+    /// Records that the log has free space again. Only a snapshot shows whether the state fits, too.
     fn handle_space_freed(&mut self, cx: &mut Context) {
         self.failed_state_bytes = 0;
         self.space_budget = None;
@@ -498,6 +500,7 @@ impl Part for Snapshots {
     }
 }
 
+/// Makes a snapshot the latest one, and drops its predecessor.
 fn replace_latest(cx: &mut Context, snapshot: Snapshot) {
     cx.jobs.promote_pending_checksum();
     if let Some(previous_snapshot) = cx.snapshot.replace(snapshot) {
@@ -523,6 +526,7 @@ fn entries_to_retain(
     let limits = cx.config.limits;
     let configured_count =
         raft.entries_fitting(snapshot_index, limits.retained_entries, limits.retained_bytes);
+    // The lag of a follower is the number of entries up to the snapshot that it lacks.
     let lag_by_follower: Vec<u64> = next_indexes
         .values()
         .map(|next_index| snapshot_index.next().value().saturating_sub(next_index.value()))
@@ -532,7 +536,7 @@ fn entries_to_retain(
     let fitting_count = raft.entries_fitting(snapshot_index, lag_max, limits.retained_bytes.max(state_bytes));
     // A follower needs all entries that it lacks, so followers whose entries do not fit are ignored.
     let needed_count =
-        lag_by_follower.into_iter().filter(|count| *count <= fitting_count).max().unwrap_or_default();
+        lag_by_follower.into_iter().filter(|lag| *lag <= fitting_count).max().unwrap_or_default();
     configured_count.max(needed_count)
 }
 

@@ -1,5 +1,8 @@
 //! The mover, which carries out the controller's repairs and the plan in progress.
 //!
+//! A *repair* moves a partition whose replicas do not meet the placement goal. A *plan* is stored in the metadata, and comes from
+//! an operator or from the evacuation of a node.
+//!
 //! Both consist of *changes*. A change names the new replicas of one partition, and takes one or more *steps*, each of which is
 //! a reassignment. The mover derives their progress from the metadata in each heartbeat interval. It works through a plan in
 //! batches of changes, and applies one set of limits to all reassignments.
@@ -25,7 +28,7 @@ use crate::partition::metadata::{ActivePlan, Command, Metadata, Partition};
 use crate::partition::planner::Change;
 use crate::partition::planner::steps::{self, Step, StepStatus};
 
-/// Maximum number of reassignments that are started or canceled in one review.
+/// Maximum number of reassignments that are started or canceled in one [review](Controller::review) of the metadata.
 const REASSIGNMENTS_PER_REVIEW_MAX: usize = 64;
 /// Number of heartbeat intervals after which a stalled copy is canceled if its source, the leader's log, is damaged.
 const DAMAGE_TIMEOUT_HEARTBEATS: u32 = 5;
@@ -40,7 +43,10 @@ impl Controller {
             return Vec::new();
         }
         // A plan is ignored while parts of it have yet to be submitted.
-        let plan = metadata.plan().filter(|plan| plan.is_complete || plan.is_cancelled);
+        let plan = match metadata.plan() {
+            Some(plan) if plan.is_complete || plan.is_cancelled => Some(plan),
+            Some(_) | None => None,
+        };
         // The mover tracks only as many reassignments as one disk query can list.
         let reassigning: Vec<_> = metadata.reassigning().take(QUERIED_PARTITIONS_MAX).collect();
         self.disks.track_copies(now, &reassigning, metadata);
@@ -133,11 +139,13 @@ impl Controller {
         self.moves.repairs.retain(|id, change| {
             let Some(partition) = metadata.partition(*id) else { return false };
             let Some(topic) = metadata.topic(id.topic) else { return false };
+            let replication_factor = usize::from(topic.spec.replicas);
             // A repair may remove replicas only down to the replication factor.
-            let kept_count_min = change.from.len().min(usize::from(topic.spec.replicas));
+            let kept_count_min = change.from.len().min(replication_factor);
             let keeps_enough_replicas =
                 change.to.len() >= kept_count_min && change.to.len() >= usize::from(topic.spec.min_in_sync);
-            goal_comparison.move_reason(*id, partition).is_some() && keeps_enough_replicas
+            let must_still_move = goal_comparison.move_reason(*id, partition).is_some();
+            must_still_move && keeps_enough_replicas
         });
     }
 
@@ -214,7 +222,7 @@ impl Controller {
                 step_statuses.insert(id, StepStatus::Ready { target });
             }
         }
-        // The steps borrow from these inputs.
+        // The steps borrow from these inputs. An input is `None` if its partition no longer exists.
         let step_inputs: Vec<_> = step_statuses.keys().map(|id| StepInput::of(*id, metadata)).collect();
         let mut candidate_steps = Vec::new();
         for ((id, status), input) in step_statuses.into_iter().zip(&step_inputs) {
@@ -223,6 +231,7 @@ impl Controller {
             }
         }
         let mut admitted_count = 0;
+        // Returns whether a step may start, and if so, reserves the disk space for its copies.
         let mut try_admit = |id: PartitionId, new_replicas: &[NodeId]| {
             let Some(leader) = metadata.partition(id).and_then(|partition| partition.leader) else {
                 return false;
@@ -303,7 +312,8 @@ impl Controller {
 fn cancel_command(id: PartitionId, metadata: &Metadata) -> Option<Command> {
     let partition = metadata.partition(id)?;
     let reassignment = partition.reassignment.as_deref()?;
-    if !partition.keeps_everything(&reassignment.original) {
+    let keeps_committed_records = partition.keeps_everything(&reassignment.original);
+    if !keeps_committed_records {
         return None;
     }
     if_valid(Command::CancelReassignment { partition: id, epoch: partition.epoch }, metadata)
@@ -328,5 +338,6 @@ fn drop_replica_command(id: PartitionId, failed_node: NodeId, metadata: &Metadat
 
 /// Returns the command if it passes the validation that the Raft leader runs before it appends a command.
 fn if_valid(command: Command, metadata: &Metadata) -> Option<Command> {
-    metadata.judge(&command).is_ok().then_some(command)
+    let is_valid = metadata.judge(&command).is_ok();
+    is_valid.then_some(command)
 }

@@ -1,8 +1,8 @@
 //! Batches the requests of all producers and consumers of a `PartitionManager`, for each node and direction (read or write).
 //!
 //! An *exchange* is one request to a node that carries the requests for several partitions. A sans-IO [`Channel`] forms the
-//! exchanges for one node and direction, and a [`Link`] is that channel with the task that drives it. Below the feature level of
-//! exchanges, each request is sent alone.
+//! exchanges for one node and direction, and a [`Link`] is that channel with the task that drives it. If the cluster's feature
+//! level is too low for exchanges, each request is sent alone.
 //!
 //! The [`Outcome`] of a request is a pair: the ID of the cluster that has answered, if known, and the reply or failure.
 
@@ -52,13 +52,13 @@ pub(super) struct Link {
 
 struct LinkState {
     channel: Channel,
-    /// The way back to the caller of each request in the channel, by the tag (an ID) that the channel has given the request.
+    /// Sends each outcome to its caller. The key is the *tag*: the ID that the channel has given the request.
     outcome_senders: SortedMap<u64, oneshot::Sender<Outcome>>,
     /// Time of the node's last complete reply with records.
     last_records_at: Option<Instant>,
 }
 
-/// A request on its way, which resolves to its outcome. Dropping it withdraws the request.
+/// A queued or sent request, which resolves to its outcome. Dropping it withdraws the request.
 pub(super) struct PendingOutcome {
     link: Arc<Link>,
     outcome_receiver: oneshot::Receiver<Outcome>,
@@ -120,7 +120,8 @@ impl Exchanges {
             if let Some(payload) = payload {
                 payload.encode_into(&mut question);
             }
-            let request = Request::Ask { partition, epoch: Some(epoch), ask: question.plain() };
+            let standalone_request = question.plain();
+            let request = Request::Ask { partition, epoch: Some(epoch), ask: standalone_request };
             let client = self.client.clone();
             let address = address.clone();
             let link = Arc::clone(&link);
@@ -151,6 +152,7 @@ impl Drop for Exchanges {
 }
 
 impl LinkState {
+    /// Passes an outcome to its caller, and records the time if it has records.
     fn deliver(&mut self, outcome_sender: oneshot::Sender<Outcome>, outcome: Outcome) {
         let (_cluster_id, result) = &outcome;
         // `bulk` is the size of the reply's payload.
@@ -204,6 +206,7 @@ impl Link {
                 // This is `None` if the node is connected already.
                 pending_dial = client.dial_if_needed(&address, StreamKind::Exchanges(direction));
             }
+            // Unless a connection is being opened, send each exchange that is ready.
             while pending_dial.is_none() {
                 let Some((exchange_number, request)) = lock(&self.state).channel.next_exchange(client.now())
                 else {
@@ -268,7 +271,7 @@ async fn sleep_until_or_forever(client: &Client, deadline: Option<time::Instant>
 }
 
 impl PendingOutcome {
-    /// Drops all but the last `kept_count` records of the request's batch. Returns `false` instead if it was sent already.
+    /// Drops all but the last `kept_count` records of the request's batch. Returns `false` instead if it may have been sent.
     pub(super) fn keep_last_records(&self, kept_count: usize) -> bool {
         let Some(Delivery::InExchange { tag }) = self.delivery else { return false };
         let mut state = lock(&self.link.state);

@@ -2,6 +2,9 @@
 //!
 //! Positions come from two sources. A *scan* reads a whole segment, and yields the positions of all its batches. A *section* is
 //! the part of a segment's [trailer](super::trailer) that has the positions of one partition.
+//!
+//! A *record* is one write to a segment, and may contain several batches. `owner_hash` identifies this node and its cluster, and
+//! each segment must have it in its header.
 
 use std::collections::VecDeque;
 use std::io;
@@ -65,14 +68,15 @@ impl PositionCache {
         self.evict(segment_number);
     }
 
-    /// Adds a batch that was just written. `entry` is its header, with the location of its payload in `entry.records`.
+    /// Adds a batch that was just written. `entry` is its header.
     pub(super) fn add_batch(
         &mut self,
         partition: PartitionId,
         entry: &Entry<PayloadLocation>,
         payload: &[u8],
     ) {
-        if let Some(cached) = self.segments.get_mut(&entry.records.segment) {
+        let payload_location = &entry.records;
+        if let Some(cached) = self.segments.get_mut(&payload_location.segment) {
             cached.positions.add_batch(partition, entry, payload);
         }
     }
@@ -106,10 +110,9 @@ impl PositionCache {
     ) {
         let mut sections_bytes: usize =
             self.sections.iter().map(|section| section.positions.memory_bytes()).sum();
-        while (self.sections.len() >= SECTIONS_MAX
-            || sections_bytes > self.memory_bytes_max / SECTIONS_MEMORY_DIVISOR)
-            && let Some(oldest_section) = self.sections.pop_front()
-        {
+        let sections_bytes_max = self.memory_bytes_max / SECTIONS_MEMORY_DIVISOR;
+        while self.sections.len() >= SECTIONS_MAX || sections_bytes > sections_bytes_max {
+            let Some(oldest_section) = self.sections.pop_front() else { break };
             sections_bytes -= oldest_section.positions.memory_bytes();
         }
         self.sections.push_back(CachedSection { segment_number, partition, positions });
@@ -197,7 +200,8 @@ pub(super) fn scan_segment(
 
 /// Finds the batches in the records before the byte offset `records_end`.
 ///
-/// A batch with a damaged payload becomes a placeholder. A record that is damaged elsewhere is a *hole*, and yields no batches.
+/// A batch with a damaged payload becomes a *placeholder*, which keeps only its header. A record that is damaged elsewhere is a
+/// *hole*, and yields no batches.
 pub(super) fn scan_content(mut loaded_segment: LoadedSegment, records_end: u64) -> BatchPositions {
     let mut positions = BatchPositions::default();
     let first_hole = loaded_segment.scan(records_end, |decoded, file_bytes| {
@@ -205,12 +209,14 @@ pub(super) fn scan_content(mut loaded_segment: LoadedSegment, records_end: u64) 
         for change in decoded.changes() {
             let Some((partition, entry)) = change.batch() else { continue };
             let length = if decoded.lacks_payload_of(entry) { PLACEHOLDER_LENGTH } else { entry.length };
-            let payload = file_bytes.get(entry.records.range()).unwrap_or_default();
+            let payload_range = entry.records.range();
+            let payload = file_bytes.get(payload_range).unwrap_or_default();
             positions.add_batch(partition, &Entry { length, ..entry.clone() }, payload);
         }
     });
     positions.has_holes = first_hole.is_some();
     positions.has_damage |= positions.has_holes;
+    // The scan may have corrected bytes in memory that are still wrong in the file.
     positions.corrections = loaded_segment.corrections;
     positions
 }

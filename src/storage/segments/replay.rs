@@ -1,12 +1,12 @@
 //! Replay: folds the records of segments into the store's in-memory state.
 //!
-//! A *record* is one write to a segment, and an *entry* belongs to the Raft log. [Recovery](super::recovery) defines the other
-//! terms.
+//! A *record* is one write to a segment, and an *entry* belongs to the Raft log. A *batch* holds *partition records*, which are the
+//! users' data. [Recovery](super::recovery) defines the other terms.
 //!
 //! # Damaged payloads
 //!
-//! The [seal](super::logs) of a record is a checksum that omits the payloads. If a payload is damaged, the seal *confirms* the
-//! rest of the record. The damaged batch stays in its log, and reading it fails until a repair has replaced it.
+//! The [seal](super::logs) of a record is a checksum of its *head*, which omits the payloads. If a payload is damaged, the seal
+//! *confirms* the head. The damaged batch stays in its log, and reading it fails until a repair has replaced it.
 //!
 //! Records of earlier versions have no seal. If such a record is damaged, it is *unconfirmed*, and the Raft state in it is never
 //! used. The replay continues only if the record has no Raft state, or if valid data supersedes that state: a later hard state,
@@ -57,7 +57,7 @@ pub(super) struct Replay {
     /// Raft entries after the snapshot.
     #[serde(skip)]
     pub(super) entries: Vec<Entry>,
-    /// All batches of each partition, or `None` if the replay keeps only `summaries`.
+    /// All batches of each partition, without payloads, or `None` if the replay keeps only `summaries`.
     #[serde(skip)]
     pub(super) all_batches: Option<Logs<()>>,
     /// Offsets of partition records whose last copy is damaged or is a placeholder. They may have been deleted since.
@@ -77,7 +77,7 @@ pub(super) struct RecordLocation {
     pub(super) offset: u64,
 }
 
-/// Records of a partition whose last copy is damaged or is a placeholder.
+/// Partition records whose last copy is damaged, or is a placeholder without a payload.
 pub(super) struct LostRecords {
     pub(super) partition: PartitionId,
     pub(super) offsets: Range<Offset>,
@@ -315,11 +315,11 @@ impl Replay {
         for change in decoded.changes() {
             self.apply_log_change(&change);
             if let Some((partition, batch)) = change.batch() {
-                let offsets = batch.first..batch.end();
+                let batch_offsets = batch.first..batch.end();
                 if decoded.lacks_payload_of(batch) {
-                    self.lost.insert(partition, offsets);
+                    self.lost.insert(partition, batch_offsets);
                 } else {
-                    self.lost.remove(partition, offsets);
+                    self.lost.remove(partition, batch_offsets);
                 }
             }
         }
@@ -374,7 +374,7 @@ impl Replay {
             LocatedChange::Moved(partition, batch) => {
                 let high_watermark = self.index.high_watermark(*partition).unwrap_or_default();
                 self.summaries.add_with_watermark(*partition, batch, high_watermark);
-                // A batch is moved whole, even if its first records were trimmed.
+                // A batch is moved to another segment whole, even if its first partition records were trimmed.
                 if let Some(start) = self.index.log_start(*partition)
                     && batch.first < start
                 {
@@ -403,14 +403,16 @@ impl Replay {
         self.all_batches.is_none() && self.index.has_logs()
     }
 
-    /// Returns the lost records that are still a part of their logs.
+    /// Returns the lost partition records that are still a part of their logs.
     pub(super) fn lost_records(&self) -> impl Iterator<Item = LostRecords> {
-        let all_lost_ranges = self.lost.iter_from(None);
+        let no_lower_bound = None;
+        let all_lost_ranges = self.lost.iter_from(no_lower_bound);
         all_lost_ranges.filter_map(|(partition, offsets)| self.locate_if_still_in_log(partition, offsets))
     }
 
     /// Finds the segment of lost records. Returns `None` if they have been trimmed or truncated since.
     fn locate_if_still_in_log(&self, partition: PartitionId, offsets: Range<Offset>) -> Option<LostRecords> {
+        // An extent is a run of the partition's offsets in one segment.
         let extent = self.index.extents(partition, offsets.start).next()?;
         let is_still_in_log = extent.first < offsets.end;
         is_still_in_log.then_some(LostRecords { partition, offsets, segment: extent.segment })

@@ -22,6 +22,9 @@ const KEY_END: u8 = 60;
 /// A write to a key below this one sets the timer.
 const TIMER_KEY_END: u8 = 4;
 const TIMER_DELAY: Duration = Duration::from_millis(300);
+/// The `version` of a [`Summary`] before the first upgrade.
+const NEVER_UPGRADED: u16 = 0;
+const FILLER_BYTE: u8 = 1;
 /// The hash chain before the first change.
 pub(super) const EMPTY_CHAIN: u64 = 0;
 /// The version of the state machine before any upgrade.
@@ -31,7 +34,7 @@ pub(super) const FIRST_VERSION: u16 = 1;
 pub(super) fn random_command(rng: &mut Stream, filler_length_bound: u64) -> Bytes {
     let mut command = rng.draw().to_le_bytes().to_vec();
     let filler_length = to_usize(rng.below(filler_length_bound));
-    command.extend(core::iter::repeat_n(1, filler_length));
+    command.extend(core::iter::repeat_n(FILLER_BYTE, filler_length));
     command.into()
 }
 
@@ -47,7 +50,7 @@ pub(super) struct Summary {
     pub(super) index: LogIndex,
     /// Hash chain over all changes.
     pub(super) chain: u64,
-    /// The version of the last upgrade, or 0 if there was none.
+    /// The version of the last upgrade, or [`NEVER_UPGRADED`].
     pub(super) version: u16,
     /// Number of forced recoveries and restores.
     pub(super) recoveries: u64,
@@ -60,7 +63,7 @@ pub(super) struct Summary {
 impl Summary {
     /// Returns the version of the rows, even if they were never upgraded.
     pub(super) fn effective_version(&self) -> u16 {
-        if self.version == 0 { FIRST_VERSION } else { self.version }
+        if self.version == NEVER_UPGRADED { FIRST_VERSION } else { self.version }
     }
 }
 
@@ -99,9 +102,10 @@ impl Rows {
         self.by_key_mut().insert(SUMMARY_KEY, codec::encode(&summary).into());
     }
 
+    /// Stores a command in the row that its first byte selects, which is never the summary's.
     pub(super) fn apply_command(&mut self, context: &Context, command: &[u8]) {
-        // No command may overwrite the summary.
-        let key = (command[0] % KEY_END).max(FIRST_DATA_KEY);
+        let selected_key = command[0] % KEY_END;
+        let key = if selected_key == SUMMARY_KEY { FIRST_DATA_KEY } else { selected_key };
         let previous_value = self.by_key_mut().insert(key, Bytes::copy_from_slice(command));
         self.update_summary(|summary| {
             summary.index = context.index;
@@ -127,10 +131,11 @@ fn hash_row(key: u8, value: &[u8]) -> u64 {
     xxh3_64_with_seed(value, key.into())
 }
 
-/// The application before its state moved to a database.
+/// A state machine that keeps its rows in memory, as an application does before it migrates to a database.
 #[derive(Clone)]
 pub(super) struct InMemoryMachine {
     pub(super) rows: Rows,
+    /// Highest version that the state machine supports.
     pub(super) version_max: u16,
 }
 

@@ -1,4 +1,6 @@
-//! Three nodes on a network with uniform latency, whose turns and background jobs take time.
+//! Three nodes on a network with uniformly distributed latency. Their turns and background jobs take time.
+//!
+//! In one *turn*, a node handles its pending inputs and timers.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -20,7 +22,7 @@ use crate::components::driver::{Driver, Processes, Work, config, recipient, thre
 
 /// Time that each input takes, in addition to the CPU [`effort`] that the node reports.
 const INPUT_TIME: Duration = Duration::from_micros(1);
-/// Longest time that a node may take for one turn, in which it handles its pending inputs and timers.
+/// Longest time that a node may take for one turn.
 const TURN_TIME_MAX: Duration = Duration::from_millis(20);
 /// Time that each storage operation takes, including its sync.
 pub(super) const SYNC_TIME: Duration = Duration::from_micros(300);
@@ -78,7 +80,8 @@ impl World {
     pub(super) fn leader_and_followers(&self) -> [NodeId; 3] {
         let mut nodes = three_node_ids();
         let is_leader = |id: &NodeId| self.processes.node(*id).has_committed_in_its_term();
-        nodes.sort_by_key(|id| if is_leader(id) { 0 } else { 1 });
+        // `false` sorts first.
+        nodes.sort_by_key(|id| !is_leader(id));
         nodes
     }
 
@@ -129,7 +132,8 @@ impl Driver for World {
                 self.send_message(id, recipient(&to).expect("a member"), message.into())
             }
             NodeOutput::Reply { reply, .. } => {
-                if matches!(reply.into(), Reply::Done { .. } | Reply::Answer { .. }) {
+                let is_success = matches!(reply.into(), Reply::Done { .. } | Reply::Answer { .. });
+                if is_success {
                     self.success_count += 1;
                 }
             }
@@ -144,7 +148,8 @@ impl Driver for World {
     fn end_turn(&mut self, id: NodeId, input_count: u32) {
         // Handling the timers costs as much as one more input.
         let input_time = INPUT_TIME * (input_count + 1);
-        let effort_time = effort::UNIT * saturating_u32(effort::take());
+        let spent_effort_units = saturating_u32(effort::take());
+        let effort_time = effort::UNIT * spent_effort_units;
         let elapsed = input_time + effort_time;
         assert!(elapsed <= TURN_TIME_MAX, "one step of node {id} takes {elapsed:?}");
         self.processes.process_mut(id).busy_until = self.processes.now + elapsed;

@@ -20,13 +20,16 @@ use crate::kit::runtime::choice::below;
 
 /// Maximum number of messages in flight. If there are more, the oldest are lost.
 const MESSAGES_IN_FLIGHT_MAX: usize = 64;
-/// The fault level at which every step may be a fault.
+/// The fault level with the most early timeouts and restarts.
 pub(super) const FAULT_LEVEL_MAX: usize = 3;
 /// Sum of the weights of all steps at fault level 0.
 const BASE_WEIGHT: usize = 61;
 /// Weight that each fault level adds, half of it to timeouts and half to restarts.
 const WEIGHT_PER_FAULT_LEVEL: usize = 6;
+/// A forged message has a random term below this one.
+const FORGED_TERM_END: u64 = 8;
 
+/// The members of one Raft group, their network, and what the checks have seen of them.
 pub(super) struct Group {
     pub(super) rng: Stream,
     pub(super) settings: Settings,
@@ -108,7 +111,9 @@ impl Group {
     /// Takes one random step. The fuzz corpus depends on the order and the bounds of the draws.
     pub(super) fn step_with_faults(&mut self) {
         let member_index = self.draw_below(self.members.len());
-        match self.draw_below(BASE_WEIGHT + WEIGHT_PER_FAULT_LEVEL * self.fault_level) {
+        let total_weight = BASE_WEIGHT + WEIGHT_PER_FAULT_LEVEL * self.fault_level;
+        // The width of each range is the weight of its step.
+        match self.draw_below(total_weight) {
             0..=2 => self.fire_timer(member_index),
             3..=34 => self.deliver_with_faults(),
             35..=55 => self.complete_write(member_index),
@@ -179,6 +184,7 @@ impl Group {
         // Mostly in order, since otherwise an election hardly ever completes.
         let is_reordered = self.draw_below(4) == 0;
         let message_index = if is_reordered { self.draw_below(self.messages_in_flight.len()) } else { 0 };
+        // Each of these faults has a probability of 1/16, and they exclude each other.
         let roll = self.draw_below(16);
         let is_duplicated = roll == 0;
         let is_lost = roll == 1;
@@ -193,7 +199,7 @@ impl Group {
         }
         if is_forged {
             self.has_forged = true;
-            message.term = Term::new(self.rng.below(8));
+            message.term = Term::new(self.rng.below(FORGED_TERM_END));
         }
         self.deliver(from, message);
     }
@@ -218,9 +224,9 @@ impl Group {
 
     /// Sends a client's proposal. Three of four go to a leader if there is one, and the others to the given member.
     pub(super) fn propose(&mut self, member_index: usize) {
-        let prefers_leader = self.last_request_number % 4 != 3;
+        let is_fourth_request = self.last_request_number % 4 == 3;
         let recipient_index = match self.members.iter().position(Member::is_leader) {
-            Some(leader_index) if prefers_leader => leader_index,
+            Some(leader_index) if !is_fourth_request => leader_index,
             _ => member_index,
         };
         let proposal = self.new_proposal(recipient_index);
@@ -274,7 +280,9 @@ impl Group {
             Output::Send { message, after: None } => {
                 self.messages_in_flight.push(SentMessage { from: member.id, message });
             }
-            Output::SendSnapshot { to } => _ = member.snapshot_recipients.insert(to),
+            Output::SendSnapshot { to } => {
+                member.snapshot_recipients.insert(to);
+            }
             Output::Commit(entries) => member.unapplied_entries.extend(entries),
             Output::Appended { ids, .. } | Output::Declined { ids, .. } => {
                 for id in ids {

@@ -1,6 +1,7 @@
 //! The sending side of a [transfer](super::messages).
 //!
-//! It plans a chunk under the lock of the [`Engine`], and reads the chunk after releasing that lock.
+//! It plans a chunk under the lock of the [`Engine`], and reads the chunk after releasing that lock. A *chunk* has journaled
+//! [calls](Call) of the state machine, or a part of a full *copy* of the state. A large chunk is sent in several *fragments*.
 
 use std::sync::Arc;
 
@@ -39,6 +40,7 @@ pub(super) enum ReadPlan {
     Calls {
         view: Arc<OpenView>,
         header: Header,
+        /// The receiver's revision, after which the calls begin.
         start: Revision,
     },
     Rows {
@@ -64,7 +66,8 @@ impl Engine {
         }
         let mut receiver = Receiver { idle_ticks: 0, is_behind: true, ..previous_receiver };
         if let Some(cached) = &receiver.fragmented_chunk {
-            let wants_next_fragment = cached.receiver_state == request.receiver_state && request.offset > 0;
+            let has_partial_chunk = request.offset > 0;
+            let wants_next_fragment = cached.receiver_state == request.receiver_state && has_partial_chunk;
             if !wants_next_fragment {
                 receiver.fragmented_chunk = None;
             }
@@ -87,7 +90,8 @@ impl Engine {
     ) -> DatabaseResult<ReadPlan> {
         let head = self.header.head;
         if let ReceiverState::Complete(receiver_head) = request.receiver_state {
-            // A receiver that has finished its copy keeps the credit, so that the journal is retained while it catches up.
+            // The *credit* is the journal that may be retained beyond the usual limit. A receiver that has finished its copy
+            // keeps the credit of that copy while it catches up.
             if let Some(finished_copy) = receiver.copy.take_if(|copy| copy.reader.revision == receiver_head) {
                 receiver.credit_bytes = finished_copy.reader.credit_bytes();
             }
@@ -114,6 +118,7 @@ impl Engine {
             receiver.copy = None;
         }
         let can_head_serve_request = is_copying_head || head.call_count >= request.needed_call_count;
+        // Continue the receiver's copy, or begin a copy of the head.
         let copy = match receiver.copy.take() {
             Some(copy) => copy,
             None if !self.transfer_source.can_begin_copy() || !can_head_serve_request => {
@@ -128,7 +133,7 @@ impl Engine {
         receiver.copy = Some(copy.clone());
         let sends_file =
             self.settings.copy_method == CopyMethod::File && request.method == Some(CopyMethod::File);
-        // Continue where the receiver stands if it has a part of this copy, and otherwise start from the beginning.
+        // Resume at the receiver's offset or key if it has a part of this copy, and otherwise start from the beginning.
         Ok(match request.receiver_state.clone() {
             ReceiverState::File { id, length: received_bytes } if id == copy.id => {
                 ReadPlan::File { copy, offset: received_bytes }
@@ -266,6 +271,7 @@ pub(crate) struct RowDigest {
     pub(crate) bytes: u64,
 }
 
+/// Computes a hash chain over all rows, in their order.
 pub(super) fn hash_rows(reader: &Reader) -> DatabaseResult<RowDigest> {
     let mut digest = RowDigest::default();
     reader.rows(None, |key, value| {

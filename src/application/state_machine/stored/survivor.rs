@@ -8,6 +8,9 @@
 //!
 //! Anchored rows are a *fallback state*. A forced recovery skips the [calls](Call) of the log that do not follow from it,
 //! and *adopts* it: the new snapshot gets the revision of the rows.
+//!
+//! A [*gap*](StateGap) is a reason why the database lacks the state that the log continues from. The [*spool*](super::spool) is
+//! the file that buffers an incoming copy of the state.
 
 use core::time::Duration;
 
@@ -34,8 +37,10 @@ impl Engine {
         while revision.index == entry_index {
             let calls_before_last = revision.call_count - 1;
             let Some(last_record) = journal::record_after(&view, calls_before_last)? else { break };
-            let earlier_calls = last_record.calls.iter().take_while(|call| call.index != entry_index);
-            revision = earlier_calls.fold(last_record.start, Revision::after_call);
+            revision = last_record.start;
+            for earlier_call in last_record.calls.iter().take_while(|call| call.index != entry_index) {
+                revision = revision.after_call(earlier_call);
+            }
         }
         Ok(revision)
     }
@@ -72,7 +77,7 @@ impl DatabaseHandle {
         self.run_guarded(|engine| {
             engine.began_with_recovery = true;
             if engine.has_fallback_state() {
-                // `find_survivor_gap` reports no gap for a fallback state, but the replay must skip every call if there is one.
+                // `find_survivor_gap` hides the gap of a fallback state. With a gap, the replay must skip every call.
                 let replay_gap = engine.find_gap(resume_index)?;
                 engine.position.allow_skipping(replay_gap);
             }
@@ -110,10 +115,10 @@ impl DatabaseHandle {
                 return Ok(None);
             }
             engine.position.adopt(rows_revision);
-            // A `Raise` activates a version. If an interrupted start has made that call already, it is replayed.
-            let is_raise_journaled =
+            // A `Raise` call upgrades the rows. If an interrupted start has made that call already, it is replayed.
+            let is_upgrade_journaled =
                 engine.next_journaled_call()?.is_some_and(|call| call.kind == CallKind::Raise);
-            if is_raise_journaled || engine.head_version() < context.version {
+            if is_upgrade_journaled || engine.head_version() < context.version {
                 engine.execute_or_replay(Call::new(context, CallKind::Raise))?;
             }
             Ok(Some(rows_revision.index))

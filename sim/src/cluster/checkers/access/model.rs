@@ -1,6 +1,7 @@
-//! (Ours) A model of the access policy, and of the permissions that the requests of tenants need.
+//! A model of the access policy, and of the permissions that the requests of tenants need.
 //!
-//! It shares no logic with the library: a request needs a permission for each of the [`TENANT_KEYS`] that it touches.
+//! It shares no logic with the library. A *tenant* is a client that the policy may restrict, and its request needs a permission for
+//! each of the [`TENANT_KEYS`] that it touches.
 
 use core::iter;
 use std::collections::BTreeSet;
@@ -42,7 +43,7 @@ impl PolicyModel {
                     client_grants.retain(|grant| !withdrawn_grants.contains(grant));
                 }
             }
-            // The other changes only add permissions. `Change` is non-exhaustive.
+            // The other changes only add permissions. The wildcard is needed because `Change` is non-exhaustive.
             Change::Unrestrict(_) | Change::Reinstate(_) | _ => self.apply_permissively(change),
         }
     }
@@ -118,9 +119,11 @@ fn allows(grant: &Grant, permission: &Permission) -> bool {
 
 /// Returns a permission for each of the [`TENANT_KEYS`] in a range.
 fn permissions_for_range(access: Access, range: &Range) -> impl Iterator<Item = Permission> {
-    // A range skips the system keys if it begins before their prefix, `rivven/`. The keys "" and "r" sort before it.
+    // A range skips the system keys if it begins before their prefix, `rivven/`. This probes for such a range with two keys that
+    // sort before the prefix.
     let skips_system_keys = range.contains(b"") || range.contains(b"r");
     let touched_keys = TENANT_KEYS.iter().filter(move |tenant_key| {
+        // All resources other than plain keys are stored in system keys.
         let is_system_key = tenant_key.resource != Resource::Key;
         let is_skipped = is_system_key && skips_system_keys;
         range.contains(tenant_key.key.as_bytes()) && !is_skipped

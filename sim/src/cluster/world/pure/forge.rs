@@ -4,7 +4,7 @@
 //! detect, because they contradict themselves or the state of the receiver. The receiver rejects those when they
 //! arrive (`raft::guard`); otherwise they would stop the node. Each message that is forged here must be rejected.
 //!
-//! `node` is the number of a host. It differs from the node ID, which the roster has, once a new node has joined on that host.
+//! `forger` and `victim` are numbers of hosts. A host's number differs from its node ID once a new node has joined on that host.
 
 use rivven_cluster::id::{LogIndex, NodeId, Term};
 use rivven_cluster::node::{Input, Message as NodeMessage};
@@ -89,12 +89,15 @@ impl<A: Application> World<A> {
     pub(super) fn forge(&mut self, fault_index: usize) {
         let fault_window = self.scenario.faults[fault_index].clone();
         let Fault::Forgery { node: forger } = fault_window.fault else { return };
-        if self.now >= fault_window.ends * MILLISECOND {
+        let fault_ends_at = fault_window.ends * MILLISECOND;
+        if self.now >= fault_ends_at {
             return;
         }
         // The stream is copied, because sending a message borrows the whole world.
         let mut rng = self.choices.stream(Draw::Fault, fault_stream_key(fault_window.id)).clone();
-        let victim = rng.between(1, self.scenario.shape.nodes + 1);
+        let host_count = self.scenario.shape.nodes;
+        // The upper bound is exclusive.
+        let victim = rng.between(1, host_count + 1);
         let delay_millis = rng.between(2, 20);
         // A node whose database lacks the state of its state machine ignores Raft appends.
         let lacks_state = self.host(victim).node().is_some_and(|victim_node| victim_node.lacks_state());
@@ -115,6 +118,7 @@ impl<A: Application> World<A> {
         let raft_before = self.raft_state(victim);
         let sent_message = self.send_forged_message(forger, victim, rng);
         let drops_after = self.drop_counts(victim);
+        // `Rule::Lies` requires that a node rejects each forged message.
         if drops_after.rejected > drops_before.rejected {
             self.effects.record(fault_id, FaultKind::Forgery);
             reachable!(self.coverage, ForgeryRefused);
@@ -124,7 +128,8 @@ impl<A: Application> World<A> {
         let Some(message) = sent_message else { return };
         let is_dropped_silently =
             message_filter.may_drop(&message.body) && self.raft_state(victim) == raft_before;
-        if drops_after != drops_before || is_dropped_silently {
+        let is_counted_as_dropped = drops_after != drops_before;
+        if is_counted_as_dropped || is_dropped_silently {
             self.checkers.exempt(Exemption::ForgeryDropped);
         } else {
             self.checkers.record_violation(
@@ -172,11 +177,12 @@ impl<A: Application> World<A> {
     /// Sends a forged message to the victim and returns it. Returns `None` if the victim does not run or has no Raft
     /// state.
     fn send_forged_message(&mut self, forger: u64, victim: u64, rng: &mut Stream) -> Option<Message> {
-        let node_count = self.scenario.shape.nodes;
+        let host_count = self.scenario.shape.nodes;
         let process = self.host(victim).process.as_ref()?;
         let soft_state = process.soft_state()?;
         let indexes = process.indexes()?;
-        let third_host = (1..=node_count)
+        // Without a third host, the roster maps the unknown number to the same, unknown node ID.
+        let third_host = (1..=host_count)
             .find(|host_number| *host_number != forger && *host_number != victim)
             .unwrap_or(UNKNOWN_NODE);
         let forger_id = node_id(self.roster.id(forger));
@@ -195,6 +201,7 @@ impl<A: Application> World<A> {
     }
 }
 
+/// Draws a message that contradicts itself or the state of the victim.
 fn random_forgery(forger_id: NodeId, victim: &VictimState, rng: &mut Stream) -> Forgery {
     let to = victim.id;
     let last_index = victim.indexes.last;

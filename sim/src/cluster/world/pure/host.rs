@@ -1,4 +1,4 @@
-//! The hardware of a node in the pure world: its disk and clocks, which outlive its processes.
+//! A host of the pure (sans-IO) world: its disk, its clocks and the effects of faults, which outlive its processes.
 //!
 //! The *world's time* is the true simulated time, in nanoseconds since the start of the run.
 
@@ -18,11 +18,11 @@ use crate::cluster::world::names::Address;
 use crate::cluster::world::stored::Image;
 use crate::kit::runtime::clock::LocalClock;
 
-/// The hardware of a node. `M` is the state machine of the application.
+/// The host of a node. `M` is the state machine of the application.
 pub(super) struct Host<M> {
     /// `None` while the node is down.
     pub(super) process: Option<Process<M>>,
-    /// Number of the last process that has started. They are numbered from 1.
+    /// Number of the last process that has started, or 0 before the first.
     pub(super) last_process_number: u64,
     /// Feature level that the last process supports.
     pub(super) feature_level: u16,
@@ -33,13 +33,13 @@ pub(super) struct Host<M> {
     pub(super) wall_clock_error_seconds: i64,
     /// Whether a fault of the plan keeps the node from starting.
     pub(super) is_kept_down: bool,
-    /// Whether a fault has installed the program of another application.
+    /// Whether a fault has installed the binary of another application.
     pub(super) has_wrong_program: bool,
     /// Whether the node has halted because the cluster was recovered or restored without it.
     pub(super) is_superseded: bool,
     /// Whether the fault `decay` has made its one attempt to damage the snapshot after the workload.
     pub(super) has_decayed_after_workload: bool,
-    /// Whether the process is receiving a batch of inputs.
+    /// Whether the process is receiving its deferred events, as one batch of inputs.
     pub(super) is_receiving_batch: bool,
     /// Events that wait until the process resumes. `Some` while the process is paused or busy.
     pub(super) deferred_events: Option<Vec<Event>>,
@@ -122,7 +122,7 @@ impl<M: StateMachine> Host<M> {
         }
     }
 
-    /// Returns the node, if a process of the present release runs.
+    /// Returns the node, unless it is down or runs an earlier release of the library.
     pub(super) fn node(&self) -> Option<&Node<Recorded<M>>> {
         self.process.as_ref()?.node()
     }
@@ -131,7 +131,8 @@ impl<M: StateMachine> Host<M> {
     pub(super) fn record_compaction(&mut self) {
         let Some(current_segment) = self.disk.current_segment() else { return };
         // The write that compacts the log may begin one more segment.
-        let segment_count = (current_segment + 1).saturating_sub(self.last_compaction_segment);
+        let next_segment = current_segment + 1;
+        let segment_count = next_segment.saturating_sub(self.last_compaction_segment);
         self.last_compaction_segment = current_segment;
         self.segments_between_compactions_max = self.segments_between_compactions_max.max(segment_count);
     }
