@@ -99,8 +99,8 @@ pub(crate) struct ForcedRecovery {
     pub(crate) last_assigned: Option<NodeId>,
 }
 
-/// The record of split brains: later generations of this cluster, each with the members of this generation that have run at the
-/// same time as it. Such a generation is only a copy of those members, so it cannot supersede them.
+/// The record of split brains. It maps each later generation of this cluster to the members of the current generation that have
+/// run at the same time as it. The later generation is then only a copy, and cannot supersede those members.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Coexistence(SortedMap<Generation, BTreeSet<NodeId>>);
 
@@ -110,7 +110,7 @@ pub(crate) struct RecoveryOptions {
     pub(crate) origin: Origin,
     /// The new ID, if the operator asked for an independent cluster. `None` keeps the ID.
     pub(crate) new_id: Option<ClusterId>,
-    /// A generation that the new one must exceed: the one that superseded the survivor, if any did.
+    /// The generation that has superseded the survivor, which the new generation must exceed. The default if there is none.
     pub(crate) after: Generation,
     /// The members at the end of the survivor's log.
     pub(crate) members: Vec<NodeId>,
@@ -199,6 +199,7 @@ impl Coexistence {
         self.0.get(&generation).unwrap_or(&NO_MEMBERS).iter().copied()
     }
 
+    /// Records that `members` have run at the same time as `generation`.
     pub(crate) fn record(&mut self, generation: Generation, members: impl IntoIterator<Item = NodeId>) {
         if self.0.len() >= COEXISTING_GENERATIONS_MAX && !self.0.contains_key(&generation) {
             self.0.pop_first();
@@ -294,7 +295,8 @@ pub(crate) fn highest_id_of_lost_log(index: LogIndex) -> Option<NodeId> {
 /// Estimates the time of the last recovery from a log index, in seconds since 1970. `None` if the index is too low to have leapt.
 fn recovery_seconds_from_index(index: LogIndex) -> Option<u64> {
     let seconds = index.value() / INDEXES_PER_SECOND_MAX;
-    (seconds >= LEAP_SECONDS_MIN).then_some(seconds)
+    let has_leapt = seconds >= LEAP_SECONDS_MIN;
+    has_leapt.then_some(seconds)
 }
 
 #[cfg(test)]

@@ -7,6 +7,8 @@
 //! While updates are queued, they are sent to a few random members several times per period. Otherwise only probes are
 //! sent. If the queue is longer than a few datagrams, the fanout increases. If this backlog lasts, a flag in the
 //! header reports it, and members fall back to anti-entropy.
+//!
+//! The queue is `Swim::broadcasts`. A member is *live* if it is Alive or Suspect, and its *epoch* is its incarnation number.
 
 use serde::{Deserialize, Serialize};
 
@@ -85,7 +87,7 @@ impl Swim {
     /// Returns the destination for messages to a member, if its address is known.
     pub(super) fn target_of(&self, id: NodeId) -> Option<Target> {
         let index = self.table.find(id)?;
-        (!self.table.entry(index).is_address_unknown()).then(|| self.target_at(index))
+        if self.table.entry(index).is_address_unknown() { None } else { Some(self.target_at(index)) }
     }
 
     pub(super) fn target_at(&self, index: MemberIndex) -> Target {
@@ -188,7 +190,8 @@ impl Swim {
         if self.suspicions.is_empty() && self.table.dead_peers().is_empty() {
             return None;
         }
-        // Healing depends on the accusation, so a heal ping carries it even if the buddy system is disabled.
+        // A heal ping goes to a member that is considered dead, so that it can refute that. It therefore carries the accusation
+        // even if the buddy system is disabled.
         if !self.config.caution.buddy && kind != Kind::HealPing {
             return None;
         }
@@ -257,7 +260,8 @@ impl Swim {
 
     /// Sends queued updates to a few members when the gossip timer is due.
     pub(super) fn gossip_if_due(&mut self) {
-        if self.sender.next_gossip_at.is_none_or(|due_at| due_at > self.now) {
+        let is_due = self.sender.next_gossip_at.is_some_and(|due_at| due_at <= self.now);
+        if !is_due {
             return;
         }
         self.sender.next_gossip_at = None;

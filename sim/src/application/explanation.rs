@@ -1,4 +1,6 @@
 //! Repeats and shrinks a run that has failed.
+//!
+//! A *plan* lists the random faults of a run. Its times are *plan time*, which advances only while the test injects them.
 
 use core::cell::RefCell;
 use core::time::Duration;
@@ -52,6 +54,7 @@ impl Explanation {
             return Explanation::without_reruns(original);
         }
         let seed = original.plan.seed;
+        // The first run of a process initializes lazy statics, so it may differ from all later ones.
         let original = runner.rerun_if_cold(original, || runner.run_seed(seed));
         let nondeterminism = detect_nondeterminism(runner, &original);
         let shrunk = match &nondeterminism {
@@ -83,7 +86,8 @@ fn detect_nondeterminism(runner: &Runner, original: &Outcome) -> Option<Nondeter
 
 /// Returns the run of the smallest plan that fails like `original`. Each plan is run up to `attempts_per_plan` times.
 fn shrink(runner: &Runner, original: &Outcome, attempts_per_plan: u64) -> Option<Outcome> {
-    let has_nothing_to_remove = original.plan.faults.is_empty() && original.plan.history.is_none();
+    let limits_watch_history = original.plan.history.is_some();
+    let has_nothing_to_remove = original.plan.faults.is_empty() && !limits_watch_history;
     if has_nothing_to_remove {
         return None;
     }

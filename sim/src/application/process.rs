@@ -32,6 +32,7 @@ pub(super) struct Process {
     lane: Lane,
     journal: Arc<Journal>,
     runtime: Runtime,
+    /// Holds `main`, and the other tasks that are not `Send`.
     tasks: LocalSet,
     main_task: JoinHandle<()>,
     /// Set by the main task when `main` returns.
@@ -133,7 +134,8 @@ impl Process {
 /// Seeds the choices of `select!`, and the order in which a `watch` channel wakes its receivers.
 #[cfg(tokio_unstable)]
 fn seed_runtime(builder: &mut Builder, seed: Seed) {
-    builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.stream("tokio", 0).draw().to_le_bytes()));
+    let seed_bytes = seed.stream("tokio", 0).draw().to_le_bytes();
+    builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed_bytes));
 }
 
 /// Stable tokio takes its random numbers from the operating system.

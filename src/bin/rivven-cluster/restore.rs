@@ -111,7 +111,8 @@ fn mark_unfinished(
     if !has_standard_name(config_path) || !has_authority {
         return None;
     }
-    let is_marked = open_node_folder(config_path).ok()?.begin_restore().ok()?;
+    let node_folder = open_node_folder(config_path).ok()?;
+    let is_marked = node_folder.begin_restore().ok()?;
     is_marked.then(|| config_path.with_file_name("data"))
 }
 
@@ -176,7 +177,7 @@ fn confirm_and_restore(
         }
     };
     let backup = open_backup()?;
-    let owner = backup.owner().clone();
+    let owner = backup.owner().clone(); // The cluster name and the node ID.
     check_preconditions(options, config_path, existing_config, &backup)?;
     let print_plan = |recovery: &ForcedRecovery| -> Result<(), Failure> {
         print_recovery_plan(&owner, recovery)?;
@@ -185,14 +186,13 @@ fn confirm_and_restore(
         }
         Ok(())
     };
-    // `survivor` plans the recovery from the head of the backup. Only `preview` reads to the end, which lists missing records.
+    // `survivor` plans the recovery from the beginning of the backup. `preview` reads all of it, and also lists missing records.
     let preliminary_recovery = backup.survivor()?;
     let can_read_twice = backup_path.is_file() && backup_path != Path::new("-");
     if can_read_twice {
-        let (recovery, missing_ranges) =
-            open_backup()?.preview().map_err(|error| to_input_failure(&error))?;
+        let (recovery, gaps) = open_backup()?.preview().map_err(|error| to_input_failure(&error))?;
         print_plan(&recovery)?;
-        for gap in &missing_ranges {
+        for gap in &gaps {
             println!("LOST: {gap}");
         }
     } else {
@@ -243,7 +243,7 @@ fn warn_of_missing_operator_certificate(config_path: &Path) {
     }
 }
 
-/// Warns if the restored access policy revokes the unnamed operator, whose certificate `operator.pem` normally is.
+/// Warns if the restored access policy revokes the default operator. `operator.pem` is normally that operator's certificate.
 fn warn_of_revoked_operator(config_path: &Path, recovery: &ForcedRecovery) {
     let Some(policy) = recovery.policy() else { return };
     let operator_revocation = Revocation::Name(Caller::Operator.into());
@@ -251,7 +251,7 @@ fn warn_of_revoked_operator(config_path: &Path, recovery: &ForcedRecovery) {
         return;
     }
     match CertificateId::read(&file::operator_key_stem(config_path).with_extension("pem")) {
-        Ok((_, principal)) if principal.name().is_some() => {
+        Ok((_certificate_id, principal)) if principal.name().is_some() => {
             println!("The name `operator` is revoked, so operator.pem is for {principal}.")
         }
         Ok(_) | Err(_) => println!(

@@ -5,6 +5,8 @@
 //!
 //! A release that does not know them rejects such a fetch, and its rejection contains the fetch. For a probe, that rejection serves
 //! as the echo. For a repair, it means that the replica cannot supply the records.
+//!
+//! The *released form* of a message is the public [`Message`], which every release decodes: a `Fetch`, or its response `Fetched`.
 
 use crate::base::id::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 use crate::base::time::Instant;
@@ -86,7 +88,8 @@ pub(super) fn encode_replica_message(message: ReplicaMessage) -> Message {
 }
 
 fn repair_to_fetch(request: &RepairRequest) -> Fetch {
-    // `knows` is the follower's high watermark and log start. The end of the range takes the place of the high watermark.
+    // The range starts at the fetch offset `at`. Its end replaces the high watermark in `knows`, the follower's
+    // `(high_watermark, log_start)`.
     let unused_log_start = Offset::default();
     Fetch {
         session: request.session,
@@ -102,7 +105,7 @@ fn repair_from_fetch(partition: PartitionId, fetch: &Fetch) -> RepairRequest {
     RepairRequest { session: fetch.session, partition, offsets: fetch.at..end_offset }
 }
 
-/// The fetch offset `at` carries the number of the probe. All fields but it and `session` are unused.
+/// The fetch offset `at` carries the number of the probe. Apart from `session`, the other fields are unused.
 fn probe_to_fetch(probe: WindowProbe) -> Fetch {
     Fetch {
         session: probe.session,

@@ -4,6 +4,8 @@
 //! driver can therefore run the search on another thread, with a copy of the metadata. Because the metadata may change
 //! in the meantime, each change lists the replicas that it was computed for, and the controller compares them with the
 //! partition before it starts the move.
+//!
+//! The *planner* is the algorithm that places replicas. A *plan* is a list of changes that is stored in the metadata.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +27,7 @@ const REPAIRS_MAX: usize = 4096;
 /// State of the search for repairs.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) enum SearchState {
-    /// The controller searches itself, inside its review.
+    /// The controller runs the search itself, whenever it reviews the partitions.
     #[default]
     Inline,
     /// The driver runs searches; none is requested.
@@ -87,9 +89,9 @@ pub(super) fn find_repairs(
         let Some(partition) = metadata.partition(change.partition) else { return false };
         partition.replicas.iter().any(|node| goal.evacuating.contains(node) && !change.to.contains(node))
     };
-    if metadata.plan().is_none()
-        && changes.iter().any(|change| evacuates(change) && change_can_proceed(change))
-    {
+    let starts_evacuation_plan = metadata.plan().is_none()
+        && changes.iter().any(|change| evacuates(change) && change_can_proceed(change));
+    if starts_evacuation_plan {
         changes.retain(change_can_proceed);
         return Repairs { changes, is_plan: true };
     }
@@ -180,7 +182,7 @@ fn compute_safe_changes(
         changes.into_iter().map(|change| (change.partition, change.to)).collect();
     let mut safe_changes = Vec::new();
     for placement in placements {
-        // Even if the planner leaves a placement as it is, the placement may lack stuck replicas that the partition has.
+        // A placement that the planner leaves as it is can still be a change, because `planner_input` has removed stuck replicas.
         let target =
             planned_replicas.remove(&placement.partition).unwrap_or_else(|| placement.replicas.clone());
         if let Some(change) = safe_change(placement.partition, target, metadata) {
@@ -197,7 +199,8 @@ fn safe_change(id: PartitionId, mut to: Vec<NodeId>, metadata: &Metadata) -> Opt
     let from = partition.target_replicas().to_vec();
     // A repair may remove replicas only down to the replication factor. So an in-sync replica for which the planner has found no
     // replacement stays, even on a draining node.
-    let kept_count_min = from.len().min(usize::from(spec.replicas));
+    let replication_factor = usize::from(spec.replicas);
+    let kept_count_min = from.len().min(replication_factor);
     for node in from.iter().filter(|node| partition.in_sync.contains(node)) {
         if to.len() < kept_count_min && !to.contains(node) {
             to.push(*node);

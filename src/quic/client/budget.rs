@@ -166,6 +166,7 @@ impl Reservation {
             }
             self.holds_overdraft = true;
         }
+        // A reservation keeps the overdraft until it is empty.
         if new_bytes == 0 && self.holds_overdraft {
             self.holds_overdraft = false;
             share.is_overdrawn.store(false, Relaxed);
@@ -188,7 +189,7 @@ impl Reservation {
 }
 
 fn free_bytes(used_bytes: usize) -> usize {
-    // The simulator can lower the budget with this knob.
+    // This is `BUDGET_BYTES`, unless the simulator overrides it.
     let budget_bytes = Knob::ReadAheadBytes.or(BUDGET_BYTES);
     budget_bytes.saturating_sub(used_bytes)
 }

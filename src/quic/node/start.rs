@@ -253,7 +253,7 @@ impl RaftNode {
             }
             None => (None, None),
         };
-        // The `RaftNode` owns the sender. Dropping it stops the driver.
+        // The `RaftNode` is the *owner* of the driver. It holds `owner_guard`, and dropping that guard stops the driver.
         let (owner_guard, owner_dropped) = oneshot::channel();
         let (reachability_tracker, reachability) = reachability::channel();
         let lineage_notifier = LineageNotifier(settings.lineage_sender.take());
@@ -266,9 +266,10 @@ impl RaftNode {
             observers,
             disk_usage_sampler: None,
         };
+        // `watched` has the watch channels for the leader and the members.
         let RunningNode { handle, watched, task: driver_task, renewal: certificate_reloader, recorder } =
             start_node(settings, owner_resources)?;
-        // From now on, the client prefers this node, and a certificate reload covers both.
+        // From now on, the client prefers this node, and a reload replaces the certificates of both the node and the client.
         client.attach(own_address, handle.clone());
         certificate_reloader.include_client(client.certificate_reloader());
         let clients =

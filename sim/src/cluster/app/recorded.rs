@@ -46,7 +46,7 @@ pub(crate) fn poison_command() -> Bytes {
     Command::Get { key: Bytes::from_static(b"poison") }.encode()
 }
 
-/// A state machine that strips the [`Ticket`] from each command, and records its calls for the checkers.
+/// A state machine that strips the [`Ticket`], a unique ID, from each command, and records its calls for the checkers.
 pub struct Recorded<M> {
     machine: M,
     /// Applied commands, or `None` if recording is off.
@@ -64,9 +64,10 @@ pub struct Recorded<M> {
     /// Checks how the node encodes the state at the log indexes where the nodes compare their states.
     comparison_checker: RefCell<ComparisonChecker>,
     status: Cell<MachineStatus>,
-    /// Command that makes the state diverge at the [`divergence_probe`]. If it is `None`, the probe gets a wrong result instead.
+    /// Command that is silently applied at the [`divergence_probe`], so that the state diverges. If it is `None`, the probe gets
+    /// a wrong result instead.
     silent_command: RefCell<Option<Bytes>>,
-    /// The limits of the replicated state at each log index; `None` if they never change during the run.
+    /// The size limits of the replicated state at each log index; `None` if they never change during the run.
     limits: Option<Arc<Mutex<LimitsByIndex>>>,
 }
 
@@ -258,6 +259,7 @@ impl<M> Recorded<M> {
     /// Ends a step of the node. Returns a description if the node has broken a rule of [`ComparisonChecker`].
     pub(crate) fn end_step(&self) -> Option<&'static str> {
         let mut checker = self.comparison_checker.borrow_mut();
+        // A mark is a log index at which the nodes compare their states. The node has finished with it when its step ends.
         checker.on_mark_passed();
         checker.violation
     }
@@ -324,6 +326,7 @@ impl<M: StateMachine> Recorded<M> {
             // `own_command` adds the prefix that routes a command past the key-value store. The database expects none.
             let routing_prefix = own_command(&[]);
             let bare_command = silent_command.strip_prefix(&routing_prefix[..]).unwrap_or(silent_command);
+            // `tamper` applies a command without journaling it.
             let has_tampered = stored.tamper(context, bare_command);
             if has_tampered {
                 self.divergence_count.set(Some(divergence_count + 1));
@@ -352,6 +355,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
         self.machine.raised(context);
     }
 
+    /// Returns the state machine on disk, if this wraps one.
     fn stored(&self) -> Option<&Stored> {
         self.machine.stored()
     }

@@ -102,7 +102,7 @@ impl Committed {
     }
 
     /// Checks the entries that `node` has committed. `commit_index` is its commit index, limited to the entries on its own
-    /// disk, and `term` is its present term.
+    /// disk, and `term` is its present term. `logs` and `disks` are the checkers that follow each node's log and disk.
     pub fn check_commits(
         &mut self,
         node: u64,
@@ -195,7 +195,7 @@ impl Committed {
         Ok(())
     }
 
-    /// Returns the committed log prefix up to an index.
+    /// Returns the term of the committed entry at an index, and the hash of the log up to it.
     pub fn prefix(&self, index: LogIndex) -> Option<Prefix> {
         self.log.get(&index).map(|committed| committed.prefix)
     }

@@ -1,5 +1,5 @@
-//! Adds maintenance to a fault plan: the procedures of the operations manual, and trouble that only an operator or a
-//! repair ends.
+//! Adds maintenance to a fault plan: the procedures of the operations manual, and faults that last until an operator or a
+//! repair ends them.
 //!
 //! A procedure starts at the beginning of its window, or when the one before it is done, and takes as long as the cluster
 //! needs. The run continues until all of them are done.
@@ -18,7 +18,7 @@
 //! | `disk-fills` | The disks of several nodes fill up with records, and retention must free space. |
 //! | `unreadable-state` | For a while, the application cannot decode its own snapshots. No node may save one. |
 //! | `divergence` | The state machine of one node returns wrong results, or silently changes a large state. Some node must report it. |
-//! | `ailment` | All disks are slow. In a lasting run, one node instead has a hung disk, NAT, a closed gossip port or a stale DNS record, or gets no entries. |
+//! | `ailment` | All disks are slow. In a run of the kind `lasting`, one node instead has a hung disk, NAT, a closed gossip port or a stale DNS record, or gets no entries. |
 
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::primitives::{to_u64, to_usize};
@@ -60,8 +60,10 @@ const MAINTENANCE_KINDS: [FaultKind; 10] = [
 /// Number of the first [`MAINTENANCE_KINDS`] that can be combined. The others need a period without other faults, which
 /// would leave too few faults in a run.
 const COMBINABLE_KIND_COUNT: usize = 7;
+/// Number of kinds of maintenance in a run that combines them.
+const KINDS_PER_COMBINED_RUN: usize = 3;
 
-/// Adds one kind of maintenance, and adapts the shape to it.
+/// Adds one kind of maintenance, and adapts the shape, which holds the settings of the run, to it.
 ///
 /// `variant` selects the kind. It is a number below [`VARIANT_COUNT`] that the seed determines.
 pub fn add_maintenance(
@@ -79,7 +81,7 @@ pub fn add_maintenance(
     Plan::new(rng, shape, faults).add_maintenance(kind);
 }
 
-/// Adds constant reassignments and three random kinds of maintenance, and adapts the shape to them.
+/// Adds continual partition reassignments and several random kinds of maintenance, and adapts the shape to them.
 pub fn add_combined_operations(
     rng: &mut Stream,
     world: WorldKind,
@@ -98,8 +100,9 @@ pub fn add_combined_operations(
         .copied()
         .filter(|kind| kind.is_supported_in(world))
         .collect();
-    while kinds.len() > 3 {
-        kinds.remove(below(plan.rng, kinds.len()));
+    while kinds.len() > KINDS_PER_COMBINED_RUN {
+        let random_index = below(plan.rng, kinds.len());
+        kinds.remove(random_index);
     }
     for kind in kinds {
         plan.add_maintenance(kind);
@@ -110,7 +113,9 @@ impl Plan<'_> {
     /// Adds one of the [`MAINTENANCE_KINDS`], and switches off the features that would interfere with it.
     #[expect(clippy::wildcard_enum_match_arm, reason = "only the divergence is left")]
     pub(super) fn add_maintenance(&mut self, kind: FaultKind) {
-        self.ensure_initial_members(if kind == FaultKind::ScaleDown { 4 } else { 3 });
+        // Three members must remain after a scale-down.
+        let member_count_min = if kind == FaultKind::ScaleDown { 4 } else { 3 };
+        self.ensure_initial_members(member_count_min);
         self.remove_node_losses();
         self.disable_voter_replacement();
         self.shape.downgrade_at = DISABLED;
@@ -131,8 +136,8 @@ impl Plan<'_> {
                 self.shape.set_knob(Knob::ReplacementMillis, silence_ms);
                 // One or two nodes with consecutive IDs, which wrap around. The upper bound of `between` is exclusive.
                 let replaced_count = self.rng.between(1, 3);
-                let nodes =
-                    (0..replaced_count).map(|offset| (node + offset) % self.shape.nodes + 1).collect();
+                let node_count = self.shape.nodes;
+                let nodes = (0..replaced_count).map(|offset| (node + offset) % node_count + 1).collect();
                 self.add_procedure(Fault::VolumeReplacement { nodes });
             }
             FaultKind::ScaleDown => self.add_procedure(Fault::ScaleDown { node }),

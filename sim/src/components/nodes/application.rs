@@ -77,6 +77,7 @@ impl StateMachine for Application {
         self.key_value.query(query)
     }
 
+    /// Answers a long poll after it has waited.
     fn query_again(&self, query: &[u8], unchanged_up_to: LogIndex) -> Bytes {
         self.key_value.query_again(query, unchanged_up_to)
     }
@@ -89,6 +90,7 @@ impl StateMachine for Application {
         Some(Frozen::new(move || answer))
     }
 
+    /// Returns the key prefix on which a long poll waits.
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
         self.key_value.waits_for(query)
     }
@@ -113,6 +115,7 @@ impl StateMachine for Application {
         self.key_value.decoder()
     }
 
+    /// Installs a decoded snapshot. Returns `false` if the state is unchanged.
     fn exchange(&mut self, decoded: &mut Decoded) -> bool {
         !self.behavior.declines_decoded_state && self.key_value.exchange(decoded)
     }

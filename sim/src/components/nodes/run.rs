@@ -66,6 +66,7 @@ struct Outage {
     node: NodeId,
     subsystem: Subsystem,
 }
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Subsystem {
     Network,
@@ -76,7 +77,7 @@ enum Subsystem {
 #[derive(Clone, Copy, Debug)]
 enum Action {
     Requests,
-    /// The world takes single random steps, as it does for a fuzzer's tape.
+    /// The world takes single random steps, as it does under the fuzzer.
     Steps,
     /// A few ticks pass.
     Wait,
@@ -262,10 +263,11 @@ impl Run<'_> {
             let ReplayableMessage { mut from, mut to, message } =
                 pick(&mut self.world.rng, &self.replay_pool).clone();
             let misdirection_roll = self.world.draw_below(4);
-            // The receiver of these messages could not detect a wrong sender or recipient.
+            // The receiver of a bootstrap message or a forwarded proposal could not detect a wrong sender or recipient.
             let must_keep_endpoints =
                 matches!(message, Message::Formation(_) | Message::Forward { .. } | Message::Forwards { .. });
             if !must_keep_endpoints {
+                // A quarter get the wrong sender, and up to a quarter the wrong recipient.
                 match misdirection_roll {
                     0 => from = node_id(NON_MEMBER),
                     1 if from != wrong_recipient => to = wrong_recipient,
@@ -292,6 +294,7 @@ impl Run<'_> {
         }
         world.disk_mut(node).scrub_findings.wants_snapshot = world.rng.chance(1, 4);
         world.disk_mut(node).scrub_findings.is_snapshot_damaged = world.rng.chance(1, 4);
+        // An operator sets a high scrub rate, so that the node soon gets the findings.
         world.submit(
             node,
             Caller::Operator.into(),
@@ -303,6 +306,7 @@ impl Run<'_> {
     /// Passes an input about a disk read or a partition that the node does not know, or a request with a reserved ID.
     fn send_stray_input(&mut self, node: NodeId) {
         let read_id = ReadId::new(self.world.rng.draw());
+        // The four kinds of input are equally likely.
         let input = match self.world.draw_below(4) {
             0 => Input::Read { id: read_id, batches: Vec::new() },
             1 => Input::ReadFailed { id: read_id, reason: "a simulated fault".to_owned() },
@@ -319,6 +323,7 @@ impl Run<'_> {
     fn flood(&mut self) {
         let Some(leader) = self.leader() else { return };
         let world = &mut *self.world;
+        // Each of the four floods has a chance of 1 in 10.
         match world.draw_below(10) {
             0 => requests::flood_with_clients(world, leader),
             1 => requests::flood_with_large_answers(world, leader),
@@ -378,13 +383,13 @@ impl Run<'_> {
             }
         }
         assert!(self.run_until(Run::has_caught_up), "the nodes do not catch up with a leader");
-        let first_machine = self.world.processes.node(node_id(1));
+        let first_node = self.world.processes.node(node_id(1));
         for (node, process) in &self.world.processes.running {
             let (_version, policy) = process.machine.policy();
-            let (_version, first_policy) = first_machine.policy();
+            let (_version, first_policy) = first_node.policy();
             let has_same_state = process.machine.state_machine().snapshot()
-                == first_machine.state_machine().snapshot()
-                && process.machine.metadata() == first_machine.metadata()
+                == first_node.state_machine().snapshot()
+                && process.machine.metadata() == first_node.metadata()
                 && policy == first_policy;
             assert!(has_same_state, "the states of the nodes 1 and {node} differ");
         }

@@ -25,11 +25,13 @@ impl Group {
             Some(leader_index) if self.rng.chance(1, 2) => leader_index,
             _ => random_member_index,
         };
+        // The peer is any member, or one node outside the group.
         let non_member_id = to_u64(member_count) + 1;
         let peer = node_id(self.rng.between(1, non_member_id + 1));
         let is_joint = self.members[member_index].raft.membership().is_joint();
+        // The width of each range is the weight of its input.
         match self.draw_below(40) {
-            // A joint membership is brief, so its leader needs extra chances to change.
+            // A joint membership is brief, so a member steps down more often during one.
             roll if is_joint && roll < 20 && self.rng.chance(1, 2) => self.step_down(member_index),
             0..=7 => {
                 let proposal_count = self.draw_below(4);
@@ -70,6 +72,7 @@ impl Group {
     fn start_read_index(&mut self, member_index: usize) {
         self.last_request_number += 1;
         let read_round = self.last_request_number;
+        // A linearizable read must see everything that any member has applied before it starts.
         let highest_applied_index = self.highest_applied_index();
         self.members[member_index].pending_reads.insert(read_round, highest_applied_index);
         self.handle(member_index, Input::ReadIndex(read_round));
@@ -87,8 +90,8 @@ impl Group {
         loop {
             let change = random_change(&mut self.rng, to_u64(self.members.len()));
             let is_valid = self.members[member_index].raft.check_change(&change).is_ok();
-            let keeps_all_members = change.leavers().next().is_none();
-            if (is_valid && keeps_all_members) || self.rng.chance(1, 8) {
+            let removes_or_suspends = change.leavers().next().is_some();
+            if (is_valid && !removes_or_suspends) || self.rng.chance(1, 8) {
                 return change;
             }
         }

@@ -75,7 +75,7 @@ impl TurnFolder {
         let mut faults = lock(&self.faults);
         faults.calls_until_crash = faults.calls_until_crash.saturating_sub(1);
         if faults.calls_until_crash == 0 && !self.has_process_ended() {
-            // The crash detaches this handle from the disk.
+            // `cut` simulates the crash, which detaches this handle from the disk.
             let crash_mode = faults.crash_mode;
             self.inner.cut(crash_mode, &mut faults.rng);
         }
@@ -140,11 +140,13 @@ impl Folder for TurnFolder {
         self.count_if_sync_failed(self.inner.sync())
     }
 
+    /// Makes the entry of this directory in its parent durable.
     fn sync_name(&self) -> io::Result<()> {
         self.begin_call("sync the name of the folder");
         self.count_if_sync_failed(self.inner.sync_name())
     }
 
+    /// Runs a background job on a new simulated thread.
     fn run(&self, job: Box<dyn FnOnce() + Send>) {
         self.stats.started_job_count.fetch_add(1, Ordering::Relaxed);
         self.stats.running_job_count.fetch_add(1, Ordering::Relaxed);
@@ -162,6 +164,7 @@ impl Folder for TurnFolder {
         }
     }
 
+    /// Describes the directory for error messages.
     fn place(&self) -> String {
         self.inner.place()
     }

@@ -1,4 +1,4 @@
-//! (Ours) No request succeeds without permission.
+//! (Ours, not from a paper) No request succeeds without permission.
 //!
 //! The simulator's workloads share one client name, the *programs*. That client has all the grants that it needs, unless an
 //! operator *suspends* it by a revocation or a restriction. *Tenants* are the other named clients.
@@ -80,7 +80,8 @@ impl ProcessState {
     fn take_exchange_denial(&mut self, request: &TrackedRequest, reply: &Reply) -> Option<String> {
         let exchange_session = request.exchange_session?;
         let mut first_denial = None;
-        for (tag, result) in &reply.exchanged()?.answers {
+        let exchange_reply = reply.exchanged()?;
+        for (tag, result) in &exchange_reply.answers {
             let key = ExchangeRequestId { caller: request.sender.principal, exchange_session, tag: *tag };
             let denial_reason = self.exchange_denials.remove(&key);
             if first_denial.is_none() && was_permitted(result) {
@@ -217,12 +218,14 @@ impl AccessControl {
         content: Option<&Content>,
         feature_level: u16,
     ) -> bool {
+        // From the feature level `ACCESS_CHANGES` on, such a session is no longer refused.
         if feature_level >= ACCESS_CHANGES {
             return false;
         }
         let Some(Content::Command(entry)) = content else { return false };
         let Some(caller) = caller_in(entry) else { return false };
-        let Some((Some(ticket), _)) = command_in(entry) else { return false };
+        // Only a command within a session has a ticket, which names that session.
+        let Some((Some(ticket), _command)) = command_in(entry) else { return false };
         caller.name() == Some(PROGRAMS_CLIENT_NAME)
             && !self.session_owners.contains_key(&ticket.session)
             && self.policy_at(index).model.restricts(&caller)
@@ -284,6 +287,7 @@ impl AccessControl {
     pub fn on_output(&mut self, node: u64, output: &Output) -> Verdict {
         let process = self.nodes.entry(node).or_default();
         if let Output::Event(Event::Membership(members)) = output {
+            // A removal counts only once the node is no longer a member.
             process.removed_nodes =
                 members.removed().iter().copied().filter(|member| !members.contains(*member)).collect();
         }
@@ -425,7 +429,9 @@ impl TrackedRequest {
         let permissions = permissions_for_request(request);
         let is_proposal = matches!(request, Request::Propose(_));
         let is_query = matches!(request, Request::Query { .. } | Request::QueryStale { .. });
-        let reads_keys = is_query && !request.is_of_records() && !permissions.is_empty();
+        let is_for_partitions = request.is_of_records();
+        let reads_keys = is_query && !is_for_partitions && !permissions.is_empty();
+        // `Once` is a proposal within a session, whose ticket has the session and a sequence number.
         let ticket =
             if let Request::Propose(Proposal::Once { ticket, .. }) = request { Some(ticket) } else { None };
         TrackedRequest {
@@ -447,6 +453,7 @@ impl TrackedRequest {
 }
 
 fn permissions_for_request(request: &Request) -> Vec<Permission> {
+    let is_for_partitions = request.is_of_records();
     if let Request::Propose(proposal) = request {
         if let Some(command) = proposal.command() {
             permissions_for_command(command)
@@ -457,7 +464,7 @@ fn permissions_for_request(request: &Request) -> Vec<Permission> {
         } else {
             Vec::new()
         }
-    } else if request.is_of_records() {
+    } else if is_for_partitions {
         questions(request).iter().map(|(.., question)| permission_for_partition_request(question)).collect()
     } else if let Request::Query { query } | Request::QueryStale { query } = request {
         permissions_for_query(query)
@@ -467,6 +474,7 @@ fn permissions_for_request(request: &Request) -> Vec<Permission> {
 }
 
 fn permission_for_partition_request(question: &Question) -> Permission {
+    // `plain` returns the most similar request outside an exchange.
     let is_dry_run_of_produce = matches!(question, Question::Admits(..));
     if matches!(question, Question::Delete(_)) {
         WRITE_TOPIC
@@ -490,7 +498,8 @@ fn partition_results(reply: &Reply) -> Option<Vec<Result<Answer, PartitionReques
     if let Reply::Told(result) = reply {
         return Some(vec![result.clone()]);
     }
-    Some(reply.exchanged()?.answers.into_iter().map(|(_, result)| result).collect())
+    let exchange_reply = reply.exchanged()?;
+    Some(exchange_reply.answers.into_iter().map(|(_tag, result)| result).collect())
 }
 
 /// Returns whether a request has passed the access checks.

@@ -97,6 +97,7 @@ pub(super) fn rows_after(versioned: &VersionedView, after_key: Option<&[u8]>, ro
 pub(super) fn read_contents(versioned: &VersionedView) -> Contents {
     let rows = rows_after(versioned, None, usize::MAX);
     let mut journal = Vec::new();
+    // `View::journal` returns the first record whose number is at least its argument.
     let mut number_min = 0;
     while let Some((number, record)) = versioned.view.journal(number_min).expect(NO_FAULT) {
         assert_eq!(record, number.to_le_bytes(), "a record must be returned unchanged, with its number");
@@ -126,7 +127,8 @@ fn context_at(database: &impl Database, index: u64) -> Context {
 
 /// Creates a database as a node does, and upgrades it to its latest version.
 pub(super) fn create_database<R: DatabaseRig>(medium: &R::Medium) -> R::Database {
-    let mut database = R::open(medium.attach()).expect(NO_FAULT);
+    let medium_handle = medium.attach();
+    let mut database = R::open(medium_handle).expect(NO_FAULT);
     let new_contents = contents_at_initial_version(&database);
     assert_eq!(new_contents, Contents::default(), "a new database must have no rows and no records");
     database.initialize().expect(NO_FAULT);
@@ -144,7 +146,7 @@ pub(super) fn sync(database: &mut impl Database) {
     database.sync_commits().expect(NO_FAULT);
 }
 
-/// Applies a transaction without committing it: its commands, a timer that is due, and the end of an earlier session.
+/// Applies the transaction with this number without committing it: its commands, a timer that is due, and the end of an earlier session.
 ///
 /// Returns the answers to the commands.
 pub(super) fn apply_transaction<R: DatabaseRig>(
@@ -167,7 +169,7 @@ pub(super) fn apply_transaction<R: DatabaseRig>(
     if database.next_deadline().expect(NO_FAULT).is_some_and(|deadline| deadline <= context.time) {
         database.deadline_reached(&context).expect(NO_FAULT);
     }
-    // Every fourth transaction ends the session of an earlier one.
+    // Every fourth transaction ends the session of the transaction two before it.
     if transaction.is_multiple_of(4) {
         let earlier_session = LogIndex::new(transaction - 2);
         database.session_ended(&context, earlier_session).expect(NO_FAULT);

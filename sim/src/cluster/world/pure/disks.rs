@@ -1,6 +1,7 @@
 //! The store tasks and background jobs of the nodes of the pure world: how long they take, and why they fail.
 //!
 //! `node` is the number of a host. It differs from the node ID, which the roster has, once a new node has joined on that host.
+//! Times without a unit in their name, such as `now`, are in nanoseconds.
 
 use core::time::Duration;
 
@@ -18,7 +19,7 @@ use super::interface::DriverInput;
 use super::{World, fault_stream_key, index_of};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::{Exemption, LogUsage, Rule};
-use crate::cluster::scenario::shape::{Shape, Store};
+use crate::cluster::scenario::shape::{LIBRARY_DEFAULT, Shape, Store};
 use crate::cluster::storage::block_device::DiskFaults;
 use crate::cluster::world::decay::SEGMENT_BYTES;
 use crate::cluster::world::identities::store_owner;
@@ -146,7 +147,7 @@ impl<A: Application> World<A> {
         self.queue.push(completes_at, Event::WriteDone { node, process_number, id: write_id });
         let host = &self.hosts[index_of(node)];
         let Some(fault_index) = host.pending_crash_fault_index else { return };
-        // A power loss waits for any write, and a restart for one that renames files.
+        // A pending crash is a power loss, which waits for any write, or a restart, which waits for one that changes file names.
         let is_power_loss = self.scenario.faults[fault_index].fault.kind() != FaultKind::Restart;
         if is_power_loss || host.disk.has_pending_name_change() {
             // The crash happens while the write is in progress, where it does the most harm.
@@ -234,7 +235,7 @@ impl<A: Application> World<A> {
         self.queue.push(at, Event::Input { node, process_number, input });
     }
 
-    /// Draws the duration of an operation other than a write, in nanoseconds.
+    /// Draws the duration of an operation other than a write.
     fn random_disk_delay(&mut self, node: u64, is_snapshot: bool) -> u64 {
         let (micros_min, micros_max) = self.scenario.shape.write_micros;
         let stream = self.choices.stream(Draw::SnapshotOrRead, node);
@@ -253,7 +254,9 @@ impl<A: Application> World<A> {
     pub(super) fn deliver_job_result_later(&mut self, node: u64, result: impl Into<DriverInput>) {
         let shape = &self.scenario.shape;
         let now_millis = self.now / MILLISECOND;
-        let may_be_slow = !shape.is_trial_active_at(now_millis) && now_millis < shape.ends;
+        let is_in_liveness_mode = shape.is_trial_active_at(now_millis);
+        let run_end_millis = shape.ends;
+        let may_be_slow = !is_in_liveness_mode && now_millis < run_end_millis;
         let stream = self.choices.stream(Draw::Job, node);
         let is_slow = stream.chance(1, 4) && may_be_slow;
         let millis_max = if is_slow { SLOW_JOB_MILLIS_MAX } else { JOB_MILLIS_MAX };
@@ -307,14 +310,13 @@ impl<A: Application> World<A> {
         self.deliver(node, result);
     }
 
-    /// Passes the size of each segment log to the checkers.
+    /// Passes the size of each node's directory of log segments to the checkers.
     ///
     /// Does nothing if the logs are compacted at the default size, which no run reaches.
     pub(super) fn check_log_sizes(&mut self) {
         let shape = &self.scenario.shape;
         let snapshot_bytes = shape.snapshot_bytes;
-        let compacts_at_default_size = snapshot_bytes == 0;
-        if shape.store != Store::Segments || compacts_at_default_size {
+        if shape.store != Store::Segments || snapshot_bytes == LIBRARY_DEFAULT {
             return;
         }
         for node in 1..=shape.nodes {

@@ -56,7 +56,7 @@ const MISBEHAVIORS: [Misbehavior; 4] = [
 pub(super) struct Neighbor {
     pub(super) actor: Actor,
     pub(super) network: NetworkState,
-    /// Issues the valid certificates.
+    /// Issues the valid certificates, with the current CA of the cluster.
     pub(super) renewals: Renewals,
 }
 
@@ -68,7 +68,8 @@ impl Neighbor {
             let query_of_length = |length| Request::Query { query: Bytes::from(vec![b'?'; length]) };
             // During the faults, a node may lose some connections, and then has capacity for others.
             let have_faults_ended = actor.phase() == Phase::Healed;
-            match MISBEHAVIORS[to_usize(actor.below(to_u64(MISBEHAVIORS.len())))] {
+            let random_index = to_usize(actor.below(to_u64(MISBEHAVIORS.len())));
+            match MISBEHAVIORS[random_index] {
                 Misbehavior::TooManyConnections => {
                     let client_count = HOST_CONNECTIONS_MAX + 5;
                     let reply_count =
@@ -86,7 +87,7 @@ impl Neighbor {
                     self.send_burst(&valid_credentials, client_count, &requests).await;
                 }
                 Misbehavior::TooManyBytes => {
-                    // Together, the large queries take two thirds of the memory that a node has for requests.
+                    // Together, the large queries take four sixths of the memory that a node has for requests.
                     let client_count = 4;
                     let requests = [query_of_length(LIMITS.callers_bytes_max / 6), query_of_length(1)];
                     self.send_burst(&valid_credentials, client_count, &requests).await;
@@ -148,7 +149,7 @@ impl Neighbor {
                 let client = client.clone();
                 let node_address = node_address.clone();
                 // The task returns its client, which keeps the connection open until all calls have ended.
-                calls.spawn(async move { client.request(&node_address, request).await.map(|_| client) });
+                calls.spawn(async move { client.request(&node_address, request).await.map(|_reply| client) });
             }
         }
         calls.join_all().await.iter().filter(|result| result.is_ok()).count()

@@ -21,6 +21,7 @@ struct RunningVoter {
 /// Explains why no node has answered with the list of members.
 pub fn examine_outage(outage: &Outage, findings: &mut Vec<Finding>) {
     let mut no_answer_reasons = Vec::new();
+    // Each reason names its address once.
     for StatusReply { address, status } in &outage.replies {
         match status {
             Ok(status) => findings.push(explain_non_member(status)),
@@ -131,7 +132,7 @@ pub fn examine_membership(health: &ClusterHealth, findings: &mut Vec<Finding>) {
         findings.push(Finding::note("address_conflict", conflict, "edit that node's file, and restart it"));
     }
     let answering_members = health.members.iter().filter(|member| member.status.is_some());
-    // `None` stands for an earlier release, which reports no vitals.
+    // A member reports its release with its health metrics (`vitals`). `None` stands for an earlier release, which has none.
     let releases: BTreeSet<Option<&String>> =
         answering_members.map(|member| member.vitals().map(|vitals| &vitals.release)).collect();
     if releases.len() > 1 {
@@ -145,6 +146,7 @@ pub fn examine_membership(health: &ClusterHealth, findings: &mut Vec<Finding>) {
 fn describe_address_conflicts(health: &ClusterHealth) -> BTreeSet<String> {
     let is_being_replaced =
         |node: &NodeId| health.pending_joins.iter().any(|join| join.replaces.contains(node));
+    // The status of a member's state machine includes the conflicts in its address directory.
     let machine_statuses = health.members.iter().filter_map(|member| member.machine.as_ref());
     let mut descriptions = BTreeSet::new();
     for conflict in machine_statuses.flat_map(|status| &status.address_conflicts) {
