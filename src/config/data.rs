@@ -59,10 +59,10 @@ impl NodeFile {
     pub fn data_state(&self, cluster: &ClusterName) -> DataState {
         let data_dir = &self.runnable.data_dir;
         let node = self.settings.node_id;
-        let listing_result = has_store(data_dir);
+        let has_store_result = has_store(data_dir);
         // `look` opens the directory read-only, and fails while a node runs in it.
         let open_result = SystemFolder::look(data_dir);
-        let is_empty = match listing_result {
+        let is_empty = match has_store_result {
             Ok(has_store) => !has_store,
             Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
                 return DataState::Unusable("it is not a directory".to_owned());

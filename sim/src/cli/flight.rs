@@ -51,11 +51,11 @@ pub fn replay_and_print(
             (replayed.matches_recording(), replay_verdict(&flight, &replayed))
         }
         Some(input_number) => {
-            let branch_point = BranchOptions {
+            let branch_options = BranchOptions {
                 omitted_input_number: input_number,
                 extra_time: Duration::from_secs(arguments.then),
             };
-            let branched = branch(&flight, branch_point, &mut trace).map_err(|error| error.to_string())?;
+            let branched = branch(&flight, branch_options, &mut trace).map_err(|error| error.to_string())?;
             lines.extend(describe_branch(&branched, input_number));
             let verdict =
                 branched.violation.clone().map(|text| Verdict { rule: "invariant".to_owned(), text });
@@ -116,11 +116,11 @@ fn describe_replay(flight: &Flight, replayed: &ReplayOutcome) -> Vec<String> {
         Ending::PanicNotReproduced => {
             format!("the replay matches the recording ({matching_output_count} outputs), but does not panic")
         }
-        Ending::Differs(step_number, difference) => {
-            format!("step {step_number} of {} DIFFERS\n{difference}", flight.steps.len())
+        Ending::Differs(step_index, difference) => {
+            format!("step {step_index} of {} DIFFERS\n{difference}", flight.steps.len())
         }
-        Ending::Broken(step_number, text) => {
-            format!("step {step_number} of {}: BROKEN: {text}", flight.steps.len())
+        Ending::Broken(step_index, text) => {
+            format!("step {step_index} of {}: BROKEN: {text}", flight.steps.len())
         }
     };
     let mut lines = vec![headline];
@@ -141,10 +141,10 @@ fn replay_verdict(flight: &Flight, replayed: &ReplayOutcome) -> Option<Verdict> 
         }
         Ending::PanickedAgain(text) => ("panic", text.clone()),
         Ending::PanickedInStateMachine => ("panic", flight.reason.to_string()),
-        Ending::Differs(step_number, difference) => {
-            ("determinism", format!("step {step_number}: {}", truncated_debug(&difference.found)))
+        Ending::Differs(step_index, difference) => {
+            ("determinism", format!("step {step_index}: {}", truncated_debug(&difference.found)))
         }
-        Ending::Broken(step_number, text) => ("invariant", format!("step {step_number}: {text}")),
+        Ending::Broken(step_index, text) => ("invariant", format!("step {step_index}: {text}")),
     };
     Some(Verdict { rule: rule.to_owned(), text })
 }

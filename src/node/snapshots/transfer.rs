@@ -225,11 +225,12 @@ impl Transfers {
             return true;
         }
         let admission_index = *self.admission_indexes.entry(to).or_insert(cx.applied);
-        let is_recent = cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at.index >= admission_index);
-        if is_recent {
+        let is_recent_enough =
+            cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at.index >= admission_index);
+        if is_recent_enough {
             self.start_transfer(cx, to);
         }
-        is_recent
+        is_recent_enough
     }
 
     fn start_transfer(&mut self, cx: &mut Context, to: NodeId) {
@@ -394,9 +395,8 @@ impl Transfers {
     ) -> Option<CompleteTransfer> {
         let IncomingTransfer { from, meta, state, .. } = self.incoming.as_ref()?;
         if state.length < meta.length {
-            let is_committed_beyond_snapshot =
-                cx.indexes().is_some_and(|indexes| meta.at.index <= indexes.commit);
-            if is_committed_beyond_snapshot && !cx.needs_snapshot_at(meta.at.index) {
+            let log_covers_snapshot = cx.indexes().is_some_and(|indexes| meta.at.index <= indexes.commit);
+            if log_covers_snapshot && !cx.needs_snapshot_at(meta.at.index) {
                 self.discard_incoming(cx);
             }
             return None;
@@ -542,7 +542,7 @@ fn admit_snapshot(
     if let Some(raft) = &cx.raft {
         return match raft.admit_snapshot(from, *term, *at, membership) {
             Err(Refusal::SnapshotBehind) if cx.needs_snapshot_at(at.index) => Ok(()),
-            admission => admission,
+            result => result,
         };
     }
     let is_joining = matches!(cx.formation.standing(), FormationState::Joining { .. });

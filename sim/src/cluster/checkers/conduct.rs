@@ -113,8 +113,8 @@ impl Checkers {
             self.record_verdict(verdict);
         }
         // A follower that last heard from its leader before this time may vote for another node.
-        let heard_since = self.now.saturating_sub(self.vote_promise_duration);
-        let verdict = self.read_leases.check_lease(node, lease, heard_since);
+        let contact_cutoff = self.now.saturating_sub(self.vote_promise_duration);
+        let verdict = self.read_leases.check_lease(node, lease, contact_cutoff);
         self.record_verdict(verdict);
 
         let verdict = self.steps.on_step_end(node, process, local_time);

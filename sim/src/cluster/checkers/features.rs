@@ -103,9 +103,9 @@ impl Features {
         if !is_below_latest || now >= STARTUP_PERIOD {
             return Ok(());
         }
-        let Some(Content::Command(entry)) = content else { return Ok(()) };
-        if command_in(entry).is_some()
-            && let Some(cluster_time) = time_in(entry)
+        let Some(Content::Command(payload)) = content else { return Ok(()) };
+        if command_in(payload).is_some()
+            && let Some(cluster_time) = time_in(payload)
             && let Some(checked_until) = self.first_level_checked_until
             && cluster_time.elapsed() < checked_until
         {

@@ -87,18 +87,18 @@ pub(super) fn check<A: Application>(
             state_machine.apply_in(&context, ticketed_command);
             continue;
         }
-        let unexplained_entry = || {
+        let report_unexplained_entry = || {
             broken(
                 Rule::Oracle,
                 format!("index {index} holds what no client sent, or what stands elsewhere, too"),
             )
         };
-        let Some((ticket, command)) = ticket_and_command else { return unexplained_entry() };
-        let Some(operation) = history.find(ticket) else { return unexplained_entry() };
+        let Some((ticket, command)) = ticket_and_command else { return report_unexplained_entry() };
+        let Some(operation) = history.find(ticket) else { return report_unexplained_entry() };
         let was_sent = matches!(&operation.call, Call::Command(sent) if sent == command);
         let is_first_execution = executed_tickets.insert(ticket);
         if !was_sent || !is_first_execution {
-            return unexplained_entry();
+            return report_unexplained_entry();
         }
         let expected_answer = state_machine.apply_in(&context, command);
         if !is_answer_to_lost_execution(operation, index, applied_commands) {
@@ -194,13 +194,13 @@ fn check_queries<M: StateMachine>(
     latest_call: &mut LatestCall,
 ) -> Verdict {
     for (index, queries) in queries_by_index {
-        let latest_before_index = *latest_call;
+        let latest_earlier_call = *latest_call;
         for operation in queries {
             check_answer(
                 *index,
                 operation,
                 &state_machine.query(operation.call.bytes()),
-                latest_before_index,
+                latest_earlier_call,
             )?;
             *latest_call = (*latest_call).max(LatestCall::of(operation));
         }

@@ -162,8 +162,8 @@ impl Sightings {
     }
 
     /// Handles what another member knows, and responds if this node knows more.
-    pub(in crate::node) fn handle_report(&mut self, cx: &mut Context, from: NodeId, report: Sighting) {
-        let Sighting { generation, coexisting: reported_coexisting, displaced } = report;
+    pub(in crate::node) fn handle_report(&mut self, cx: &mut Context, from: NodeId, sighting: Sighting) {
+        let Sighting { generation, coexisting: reported_coexisting, displaced } = sighting;
         let Some(later_generation) = self.track_generation(cx, generation) else { return };
         if let Some(member) = displaced {
             later_generation.reported_displacement =

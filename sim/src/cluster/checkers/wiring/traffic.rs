@@ -275,8 +275,8 @@ impl Checkers {
 
 /// Returns whether an entry has the command that makes state machines fail.
 fn is_poison_pill(entry: &Entry) -> bool {
-    let Some(content) = entry.command() else { return false };
+    let Some(payload) = entry.command() else { return false };
     // The poison pill is a get of the key `poison`, which is the last field of the encoded command.
     // `command_in` rules out the entries that the library writes for itself.
-    content.ends_with(b"poison") && command_in(content).is_some()
+    payload.ends_with(b"poison") && command_in(payload).is_some()
 }

@@ -121,14 +121,14 @@ pub(super) fn run_seed(seed: u64) -> u64 {
 impl Driver {
     /// Performs one random action. The width of each range is the weight of its action.
     fn step(&mut self) {
-        let id = self.peers.random_member();
+        let member_to_meet = self.peers.random_member();
         match self.peers.rng.below(64) {
             0..=19 => self.fire_timer(Duration::ZERO),
             // The timer is ten periods late, as after a pause.
             20 => self.fire_timer(self.config.timing.period * 10),
             21..=28 => self.respond_to_open_request(),
             29..=34 => self.deliver_random_request(),
-            35 | 36 => self.meet(id),
+            35 | 36 => self.meet(member_to_meet),
             37 => self.change_own_record(),
             // The wall clock is correct, or was set back by more than a day.
             38 => {
