@@ -39,13 +39,14 @@ impl NodeFile {
     /// run in it.
     #[must_use]
     pub fn has_lost_its_data(&self) -> bool {
+        // `runnable` has the effective paths: those in the file, or their defaults.
         let data_dir = &self.runnable.data_dir;
         // `init` and `join` write one marker next to the file, and another one into the data directory that they create.
         let has_outer_marker = self.path.with_file_name(MARKER_FILE).exists();
         let uses_created_dir = *data_dir == self.path.with_file_name(DATA_DIR);
         let has_lost_inner_marker =
             has_outer_marker && uses_created_dir && !data_dir.join(MARKER_FILE).exists();
-        // Such a node has no other way into a cluster than its own data.
+        // A node that can neither bootstrap nor join belongs to a cluster only through its own data.
         let can_neither_bootstrap_nor_join = self.bootstrap_policy() != Founding::Unrestricted
             && self.settings.peers.is_empty()
             && !self.is_new_first_node();
@@ -91,10 +92,12 @@ impl NodeFile {
         // A read-only store writes no segment, so it needs no salt.
         let salt = 0;
         let ignore_progress = |_| {};
+        // `resume` opens an existing store, and `recover` reads its durable state.
         let store = check_restored(&folder)
             .and_then(|()| SegmentStorage::resume(folder, &owner, salt, ignore_progress));
         match store.and_then(|mut store| store.recover()) {
             Ok(durable) => data_state_of(&durable),
+            // The error is permanent until an operator fixes a setting, a file or the binary.
             Err(error) if error.needs_correction() => DataState::Unusable(error.to_string()),
             Err(error) => DataState::Damaged(error.to_string()),
         }
@@ -105,7 +108,8 @@ fn data_state_of(durable: &Durable) -> DataState {
     if let Some(superseded) = durable.superseded() {
         return DataState::Superseded(superseded);
     }
-    let is_removed = durable.standing == FormationState::Removed;
+    let formation_state = &durable.standing;
+    let is_removed = *formation_state == FormationState::Removed;
     if let Ok(metadata) = durable.metadata()
         && metadata.feature_level() > FEATURE_LEVEL
         && !is_removed
@@ -114,7 +118,7 @@ fn data_state_of(durable: &Durable) -> DataState {
         return DataState::Unusable(StartError::from(outdated_release).to_string());
     }
     // A node that is `Joining` with `repairs` is a member that rejoins after disk damage.
-    match durable.standing {
+    match formation_state {
         FormationState::Removed => DataState::Removed,
         FormationState::Fresh
         | FormationState::Pledged(_)

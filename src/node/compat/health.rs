@@ -49,7 +49,8 @@ impl Health {
     pub(crate) fn from_reply(reply: &Reply) -> Option<Health> {
         // Earlier releases reject the request until they belong to a cluster.
         if *reply == Reply::Rejected(Rejection::NotFormed) {
-            // These are the three mandatory fields. The text is not needed, because this release knows the reason.
+            // Decoding only the three mandatory fields gives all others their defaults. The text of `ready` is not needed,
+            // because this release knows its variant.
             let ready = Err::<(), _>(NotReady::NoCluster);
             let no_ready_text = ();
             let unreadable_state = None::<LogIndex>;
@@ -57,7 +58,7 @@ impl Health {
                 &Fields::default().with(&ready).with(&no_ready_text).with(&unreadable_state),
             );
         }
-        let (_, fields): (MachineStatus, Fields) = reply.decode_node_reply()?;
+        let (_status, fields): (MachineStatus, Fields) = reply.decode_node_reply()?;
         Health::from_fields(&fields)
     }
 
@@ -96,10 +97,11 @@ impl Health {
     #[cfg(any(test, feature = "storage"))]
     fn from_fields(fields: &Fields) -> Option<Health> {
         let mut reader = FieldReader::new(fields);
-        let ready: Option<Result<(), NotReady>> = reader.read();
+        let typed_ready: Option<Result<(), NotReady>> = reader.read();
         let ready_text: Option<Result<(), String>> = reader.read();
-        let ready = match ready {
+        let ready = match typed_ready {
             Some(ready) => ready,
+            // This release does not know the variant.
             None => ready_text?.map_err(NotReady::Other),
         };
         Some(Health {

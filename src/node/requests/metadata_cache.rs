@@ -56,9 +56,9 @@ impl MetadataCache {
         {
             return Some(encoded_metadata.clone());
         }
-        if cx.driver.runs_jobs
-            && cx.metadata().partitions() > Knob::PartitionsPerStep.or(INLINE_PARTITIONS_MAX)
-        {
+        // A knob lets the simulator lower the limit.
+        let is_large = || cx.metadata().partitions() > Knob::PartitionsPerStep.or(INLINE_PARTITIONS_MAX);
+        if cx.driver.runs_jobs && is_large() {
             self.readers.push(id);
             return None;
         }

@@ -60,7 +60,7 @@ struct OutgoingTransfer {
     window: Window,
     /// Time of the next probe.
     timeout_at: Instant,
-    /// Number of timeouts since the last progress.
+    /// Number of probes that timeouts have caused since the last progress.
     retries: u32,
     /// Whether a probe was sent since the last acknowledgement.
     is_probing: bool,
@@ -149,6 +149,7 @@ impl IncomingTransfer {
                 self.state.push(chunk);
             }
         }
+        // A full buffer drops the chunk that is furthest ahead.
         if to_u64(self.early_chunks.len()) >= CHUNKS_IN_FLIGHT_MAX {
             self.early_chunks.pop_last();
         }
@@ -381,6 +382,7 @@ impl Transfers {
         acknowledge(cx, from, &meta, received_bytes);
     }
 
+    /// Returns the length of the received prefix of the incoming snapshot, or 0 if there is none.
     pub(in crate::node) fn received_bytes(&self) -> u64 {
         self.incoming.as_ref().map_or(0, |incoming| incoming.state.length)
     }
@@ -490,6 +492,7 @@ impl Part for Transfers {
 /// Returns the position of the leader's snapshot that `task` works on, or `None` if the task is about another snapshot.
 fn received_snapshot_position(task: &SnapshotTask) -> Option<Position> {
     match task {
+        // `Joining` concatenates the chunks. It is unrelated to joining a cluster.
         SnapshotTask::Joining(_, meta) => Some(meta.at),
         SnapshotTask::Receiving(_, _, snapshot)
         | SnapshotTask::Restoring(_, _, snapshot)
@@ -530,7 +533,7 @@ pub(in crate::node) fn oversized_snapshot<'a>(
     }
 }
 
-/// Checks that a snapshot can be accepted: by consensus, or by a node that is joining the cluster.
+/// Checks that this node may accept a snapshot: as a Raft follower, or as a node that is joining the cluster.
 fn admit_snapshot(
     cx: &Context,
     join_state: &JoinState,

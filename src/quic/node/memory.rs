@@ -11,7 +11,7 @@ const MIB: usize = 1024 * 1024;
 const RAFT_LOG_DIVISOR: usize = 16;
 /// For the compacted entries that are retained for followers.
 const RETAINED_ENTRIES_DIVISOR: usize = 32;
-/// For each of the recent records, the records that wait for the disk, and the index of records.
+/// For three caches of this size each: the recent records, the records that wait for the disk, and the index of records.
 const RECORD_CACHE_DIVISOR: usize = 16;
 const QUERIES_DIVISOR: usize = 16;
 /// For the requests and responses of all callers.
@@ -78,7 +78,8 @@ impl MemoryBudget {
     /// Infers the budget from the size of the cache of recent records. Returns `None` if no valid budget results.
     #[cfg(feature = "config-base")]
     pub(crate) fn from_replica_settings(settings: &replicas::Settings) -> Option<MemoryBudget> {
-        let budget_bytes = settings.tail_bytes.checked_mul(RECORD_CACHE_DIVISOR)?;
+        let recent_records_bytes = settings.tail_bytes;
+        let budget_bytes = recent_records_bytes.checked_mul(RECORD_CACHE_DIVISOR)?;
         MemoryBudget::new(budget_bytes)
     }
 

@@ -1,8 +1,9 @@
 //! Partition logs in the segments: how their batches are stored, and how they are moved out of old segments.
 //!
-//! The records of a segment contain the batches of all partitions, next to the Raft entries. An in-memory [index](super::index)
-//! maps each part of a partition's log to its segment. The producers' data, the *payloads*, come last in a record, so that each
-//! can be read on its own. The rest of the record's body is its *head*, which ends with the seal:
+//! A *record* of a segment is a unit of storage, unlike the records of a partition. It contains batches of any partitions, next to
+//! the Raft entries. An in-memory [index](super::index) maps each part of a partition's log to its segment. The producers' data, the
+//! *payloads*, come last in a record, so that each can be read on its own. The rest of the record's body is its *head*, which ends
+//! with the seal:
 //!
 //! ```text
 //!   record:  header │ state of Raft, entries, headers of batches │ seal │ payload │ payload │ …
@@ -48,7 +49,7 @@ pub(super) struct PayloadLocation {
     pub(super) fingerprint: Fingerprint,
 }
 
-/// The first bytes of a payload, which belong to its checksum.
+/// The first bytes of a payload, which are part of the checksum that its producer has computed.
 ///
 /// If the disk loses a write to a recycled file, an intact stale payload may remain in its place. The fingerprint detects that.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -94,7 +95,7 @@ enum LogOperation {
     Append(BatchHeader),
     /// Moves a batch to this record from an earlier one.
     Moved(BatchHeader),
-    /// Any other change, such as a truncation or a new high watermark.
+    /// Any other change, such as a truncation or a new high watermark ([`What::Committed`]). [`What`] is the kind of change.
     Change(What),
 }
 
@@ -306,6 +307,7 @@ pub(super) fn apply_change(logs: &mut Logs<()>, change: &LocatedChange<'_>) {
 pub(super) fn empty_logs_with_bounds(bounds: &[LogBounds]) -> Logs<()> {
     let mut logs = Logs::default();
     for LogBounds { partition, start, end, high_watermark } in bounds {
+        // `begin` inserts a log without batches.
         logs.begin(*partition, *start, *end, *high_watermark);
     }
     logs

@@ -1,4 +1,6 @@
-//! (Ours) Passes the steps of a node to the checkers that catch a bug at its cause, before a client can notice it.
+//! (Ours, not from a paper) Checks the *conduct* of a node: its outputs and its state in each step.
+//!
+//! These checkers catch a bug at its cause, before a client can notice it.
 
 use rivven_cluster::access::ACCESS_CONTROL;
 use rivven_cluster::id::Term;
@@ -67,6 +69,7 @@ impl Checkers {
         let is_being_removed = |id: u64| self.nodes_to_remove.iter().any(|leaving| leaving.value() == id);
         let transfers_leadership = message.body == Body::TimeoutNow;
         if transfers_leadership && is_being_removed(node) && is_being_removed(message.to.value()) {
+            // The transfer is futile, because the new leader must be replaced too.
             let verdict = self.procedures.check_futile_transfer(message.term);
             self.record_verdict(verdict);
         }
@@ -121,7 +124,8 @@ impl Checkers {
         self.record_verdict(verdict);
         let verdict = self.state_machines.on_step_end(node, process, local_time);
         self.record_verdict(verdict);
-        let verdict = self.compaction.on_step_end(node, process.first_entry(), self.now);
+        let first_log_index = process.first_entry();
+        let verdict = self.compaction.on_step_end(node, first_log_index, self.now);
         self.record_verdict(verdict);
         if process.halted().is_none() {
             let verdict = self.features.check_level(node, process.metadata().feature_level());

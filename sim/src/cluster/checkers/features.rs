@@ -1,4 +1,4 @@
-//! (Ours) No node receives a message that it cannot decode, and no upgrade locks a member out.
+//! (Ours, not from a paper) No node receives a message that it cannot decode, and no upgrade locks a member out.
 //!
 //! A node that was rolled back is exempt. It is expected to halt, and the messages that it receives until then were
 //! meant for its newer version. A new node that runs an earlier version cannot join either.
@@ -84,7 +84,8 @@ impl Features {
         // The time of the rolling upgrade is 0 if all nodes start on the current release.
         let starts_on_earlier_release = shape.upgrade_at > 0;
         let is_checked = !starts_on_earlier_release && !is_upgraded_early && !has_early_fault;
-        let first_level_checked_until = is_checked.then_some(Duration::from_millis(shape.election_min));
+        let election_timeout_min = Duration::from_millis(shape.election_min);
+        let first_level_checked_until = is_checked.then_some(election_timeout_min);
         let first_release = 1;
         let initial_version = *app.machine_of(first_release).rules().versions().end();
         Features { first_level_checked_until, initial_version, ..Features::default() }
@@ -104,7 +105,8 @@ impl Features {
             return Ok(());
         }
         let Some(Content::Command(payload)) = content else { return Ok(()) };
-        if command_in(payload).is_some()
+        let is_client_command = command_in(payload).is_some();
+        if is_client_command
             && let Some(cluster_time) = time_in(payload)
             && let Some(checked_until) = self.first_level_checked_until
             && cluster_time.elapsed() < checked_until

@@ -22,7 +22,7 @@ use crate::cluster::app::formats::is_modelled_transaction;
 use crate::cluster::app::history::{History, Operation, Outcome};
 use crate::cluster::app::{Application, Call, Executed, Ticket};
 
-/// Time and ticket of the latest call among all operations that come earlier in the log.
+/// The start of a client's call, ordered by time.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 struct LatestCall {
     /// Simulated time at which the call began.
@@ -42,7 +42,7 @@ impl LatestCall {
 /// Version of a state machine's rules until the cluster raises it.
 const FIRST_VERSION: u16 = 1;
 
-/// Compares the history of the clients with the log.
+/// Compares the history of the clients with the log, which the checker `applied_commands` has recorded.
 pub(super) fn check<A: Application>(
     app: &A,
     history: &History,
@@ -61,6 +61,7 @@ pub(super) fn check<A: Application>(
             queries.retain(|query| !reads_database(app, query));
         }
     }
+    // Of the operations that were replayed so far, the call that began last.
     let mut latest_call = LatestCall::NONE;
     for Executed { index, command: ticketed_command, version: entry_version, .. } in
         replay_order(app, applied_commands)

@@ -17,7 +17,7 @@ use crate::output::Failure;
 pub struct Survey {
     pub cluster: ClusterName,
     pub health: Result<ClusterHealth, Outage>,
-    /// The wall clock of this host at the end of the round, in Unix seconds.
+    /// The wall clock of this host at the end of the survey, in Unix seconds.
     pub now_seconds: u64,
     /// The expiry of the certificate with which this command connects, in Unix seconds.
     pub certificate_expires_at: Option<u64>,
@@ -141,8 +141,9 @@ impl Surveyor {
 /// The client has then spent its timeout on a node that has failed or is cut off, and another node could answer.
 fn should_query_again(health: &Result<ClusterHealth, Outage>) -> bool {
     let claims_to_lead = |member: &MemberHealth| {
-        let raft = member.status.as_ref().and_then(|status| status.raft.as_ref());
-        member.not_ready.is_none() && raft.is_some_and(|raft| raft.leader == Some(member.node))
+        let is_ready = member.not_ready.is_none();
+        let raft_status = member.status.as_ref().and_then(|status| status.raft.as_ref());
+        is_ready && raft_status.is_some_and(|raft| raft.leader == Some(member.node))
     };
     let runs_raft = |reply: &StatusReply| reply.status.as_ref().is_ok_and(|status| status.raft.is_some());
     match health {
@@ -193,7 +194,7 @@ impl MemberState {
 }
 
 impl Placement {
-    /// Returns `None` without a leader, and for a node that is not registered with the partition controller.
+    /// Returns `None` if no leader has supplied the metadata, and for a node that is not registered with the partition controller.
     pub fn of(health: &ClusterHealth, node: NodeId) -> Option<Placement> {
         let metadata = health.metadata.as_ref()?;
         let is_registered = metadata.node(node).is_some();

@@ -106,7 +106,7 @@ impl Config {
     }
 }
 
-/// Checks limits, each given with the name of its setting.
+/// Checks that no limit is zero. Each is given with the name of its setting.
 fn check_above_zero(settings: &[(&'static str, usize)]) -> Result<(), LimitError> {
     for &(name, value) in settings {
         if value == 0 {
@@ -299,7 +299,8 @@ impl Limits {
     /// Returns the `address_cache_time` for a node with this address.
     #[cfg(feature = "quic-base")]
     pub(crate) fn address_cache_time_for(address: &PeerName) -> Duration {
-        if address.has_name() { NAME_CACHE_TIME } else { Duration::ZERO }
+        let is_dns_name = address.has_name();
+        if is_dns_name { NAME_CACHE_TIME } else { Duration::ZERO }
     }
 
     fn validate(&self) -> Result<(), LimitError> {

@@ -13,8 +13,10 @@
 //!
 //! # The evidence
 //!
-//! While a node sees a later generation, it greets the members, and records those that respond as coexisting. From feature
-//! level 7, the leader writes them to the log, so that no restart forgets them.
+//! A *greeting* is the handshake in which nodes exchange their *lineage*: the ID and the generation of their cluster. While a node
+//! sees a later generation, it greets the members, and records those that respond as coexisting. In a periodic *review*, it weighs
+//! the evidence, and reports it to other members in a [`Sighting`]. From feature level 7, the leader writes the coexisting members
+//! to the log, so that no restart forgets them.
 //!
 //! A member may only seem displaced, because this node has just started, is cut off from the member, or has an outdated directory.
 //! So the node first catches up, and then asks the other members for 3.5 s. Any of them can *object* by listing that member as
@@ -124,6 +126,8 @@ impl Sightings {
     }
 
     /// Records the greeting of a node of a later generation.
+    ///
+    /// `answering_address` is the address at which that node has answered a greeting of this one, if it has.
     pub(in crate::node) fn record_greeting(
         &mut self,
         cx: &mut Context,
@@ -148,7 +152,7 @@ impl Sightings {
         self.update_expects_halt(cx);
     }
 
-    /// Records that a node has answered with the lineage of this one.
+    /// Records that `node` has answered with this node's own lineage, and so coexists with all later generations that run.
     pub(in crate::node) fn record_coexisting_member(&mut self, cx: &Context, node: NodeId) {
         if !cx.is_member(node) {
             return;

@@ -1,4 +1,4 @@
-//! The connection of a joining node, which has no certificate yet and knows the CA only by its hash.
+//! The connection of a joining node, which has no certificate yet and knows the CA (*authority*) only by its hash.
 //!
 //! The node connects to a member's regular port. Its first connection ID starts with a fixed prefix, by which the member
 //! selects the join configuration of TLS before the handshake. The regular configuration therefore still requires a
@@ -151,8 +151,9 @@ impl JoinEndpoint {
         let config = endpoint_config(&reset_secret, environment.entropy);
         let socket = Arc::clone(&environment.socket);
         let runtime = Arc::clone(&environment.runtime);
+        let server_config = None;
         Ok(JoinEndpoint {
-            quinn: quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime)?,
+            quinn: quinn::Endpoint::new_with_abstract_socket(config, server_config, socket, runtime)?,
             environment,
             token,
             offers_inspection: false,

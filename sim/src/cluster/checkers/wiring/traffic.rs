@@ -1,4 +1,4 @@
-//! (Ours) Passes the time, and the inputs and outputs of the nodes, to the checkers.
+//! (Ours, not from a paper) Passes the time, and the inputs and outputs of the nodes, to the checkers.
 //!
 //! A *foreign* node belongs to a second cluster. Only the rule against a split brain looks at it.
 
@@ -118,14 +118,14 @@ impl Checkers {
     fn on_receive(&mut self, node: u64, from: u64, message: &Message) {
         let verdict = self.features.on_receive(node, message);
         self.record_check(Rule::Features, verdict);
-        if let Message::Raft(message) = message {
+        if let Message::Raft(raft_message) = message {
             // Each Raft message could raise a false alarm, which `on_event` would report.
             self.count_check(Rule::Alarm);
             self.health.record_contact(node, self.now);
-            self.read_leases.on_receive(node, message, self.now);
-            self.disruption.on_receive(node, from, message);
-            self.vote_promises.on_receive(node, message, self.now);
-            self.cluster_time.on_receive(node, message, self.now);
+            self.read_leases.on_receive(node, raft_message, self.now);
+            self.disruption.on_receive(node, from, raft_message);
+            self.vote_promises.on_receive(node, raft_message, self.now);
+            self.cluster_time.on_receive(node, raft_message, self.now);
         }
         // A node that probes its readiness gets a stale commit index if a deposed leader answers.
         let answers_readiness_probe =
@@ -235,6 +235,7 @@ impl Checkers {
                 let description = format!("node {node} refuses what node {from} says: {refusal:?}");
                 self.record_violation(Rule::Alarm, description);
             }
+            // State machines may diverge only if a fault has injected the divergence.
             Event::Diverged(difference) => {
                 if self.divergence == InjectedDivergence::None {
                     self.pending_divergence = Some(format!("node {node} reports: {difference}"));
@@ -251,6 +252,7 @@ impl Checkers {
                     format!("the state machine of node {node} fails: {event:?}"),
                 );
             }
+            // The node fetches a peer's database, because its own lacks the state from which its log continues.
             Event::FetchingState(gap) if !self.is_damaged(node) => {
                 let verdict = self.databases.check_missing_state(node, *gap);
                 self.record_verdict(verdict);

@@ -4,7 +4,9 @@
 //! invalid datagrams, respond once to each request, stay within its limits, and report events that agree with its
 //! table. When the peers fall silent, it must declare them dead and then forget them.
 //!
-//! A *claim* is a membership update: a member's record, and a state such as alive or dead.
+//! A *claim* is a membership update: a member's record, and a state such as alive or dead. The *epoch* is the version of a
+//! record. A [`Question`] is a request, and an [`Answer`] its response. Members are numbered by *slot*, and the member under test
+//! has slot 0.
 
 mod config;
 mod driver;
@@ -50,6 +52,8 @@ const CHECK_INTERVAL_STEPS: u64 = 64;
 const TIMERS_UNTIL_FORGOTTEN_MAX: usize = 20_000;
 /// ID of all requests of the peers. They need no distinct IDs, because the member responds at once.
 const PEER_CALL: CallId = CallId(0);
+/// Delay of a timer that fires on time.
+const NO_DELAY: Duration = Duration::ZERO;
 
 /// What is wrong with a datagram.
 #[derive(Clone, Copy, Debug)]
@@ -103,7 +107,8 @@ pub(super) fn run_seed(seed: u64) -> u64 {
         if has_floods && is_flood_due && !driver.has_stopped() {
             driver.flood();
         }
-        if driver.swim.size() > LIVE_MEMBERS_MAX {
+        let live_count = driver.swim.size();
+        if live_count > LIVE_MEMBERS_MAX {
             break;
         }
         driver.step();
@@ -123,7 +128,7 @@ impl Driver {
     fn step(&mut self) {
         let member_to_meet = self.peers.random_member();
         match self.peers.rng.below(64) {
-            0..=19 => self.fire_timer(Duration::ZERO),
+            0..=19 => self.fire_timer(NO_DELAY),
             // The timer is ten periods late, as after a pause.
             20 => self.fire_timer(self.config.timing.period * 10),
             21..=28 => self.respond_to_open_request(),
@@ -199,6 +204,7 @@ impl Driver {
         let must_have_no_effect = is_forged || joins_as_other_member;
         let rate_limited_before = self.swim.stats().flooding;
         let hash_before = self.swim.membership_hash();
+        // A member that has stopped does not respond.
         let Some(answer) = self.handle(Input::Asked { call: PEER_CALL, from, question }) else { return };
         let is_rate_limited = self.swim.stats().flooding > rate_limited_before;
         assert_eq!(answer == Answer::Refused, is_forged || is_rate_limited, "{from} gets {answer:?}");
@@ -211,6 +217,7 @@ impl Driver {
     /// Responds to the latest open request, sometimes as the wrong member.
     fn respond_to_open_request(&mut self) {
         let Some(request) = self.open_requests.pop() else { return };
+        // The ID is `None` if the member knows only the address of the recipient.
         let from = match request.to.id {
             Some(id) if self.peers.rng.chance(7, 8) => id,
             _ => self.peers.random_peer(),
@@ -230,7 +237,8 @@ impl Driver {
         } else {
             let lengths = [0, METADATA_INLINE_MAX, METADATA_INLINE_MAX + 1, METADATA_MAX + 1];
             let length = *pick(&mut self.peers.rng, &lengths);
-            self.handle(Input::Describe(vec![3; length]));
+            let metadata = vec![3; length];
+            self.handle(Input::Describe(metadata));
             length <= METADATA_MAX
         };
         assert_eq!(
@@ -360,7 +368,7 @@ impl Driver {
             if knows_only_itself {
                 return;
             }
-            self.fire_timer(Duration::ZERO);
+            self.fire_timer(NO_DELAY);
         }
         panic!("at {}, the table still holds {:?}", self.now, self.swim.members().nth(1));
     }
