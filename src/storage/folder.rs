@@ -467,7 +467,7 @@ mod tests {
     fn directory_is_released_although_a_child_process_has_its_descriptor() {
         let directory = tempfile::tempdir().unwrap();
         let folder = SystemFolder::claim(directory.path()).unwrap();
-        let _inherited = folder._lock.as_ref().unwrap().0.try_clone().unwrap();
+        let _inherited = folder._lock.as_ref().unwrap().file.try_clone().unwrap();
         drop(folder);
         assert!(SystemFolder::claim(directory.path()).is_ok());
     }
